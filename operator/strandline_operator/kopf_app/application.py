@@ -1,6 +1,15 @@
-"""The lifecycle of the operator process: API clients, leader election, Events, and one daemon per Cluster.
+"""Wires the parts of the operator process together, and starts and stops them.
 
-Kopf pauses a daemon that raises, by default for a minute in which no failure would be detected, and never restarts a daemon
+Kopf is the framework that watches Cluster objects and calls the functions in `handlers`, which delegate to the one
+`Application` of the process. The process goes through three stages:
+
+1. It waits until the CRDs are installed.
+2. It is a *standby* until it acquires the operator's Lease (see `lock` and `standby`).
+3. It is the *active* operator. It runs the tasks that serve all Clusters, and Kopf starts a *daemon* for each Cluster. A
+   daemon is a handler that runs for as long as its object exists. Here it runs a `ClusterOperation`.
+
+Kopf's own handling of failed daemons is not good enough for a program that elects partition leaders. Kopf pauses a
+daemon that raises, by default for a minute in which no broker failure would be detected, and never restarts a daemon
 that returns. `ClusterOperation` therefore supervises its own tasks: if one task fails or ends, it cancels the others and
 restarts them all after a short delay, until Kopf stops the daemon.
 """
@@ -51,9 +60,10 @@ logger = logging.getLogger(__name__)
 # The first delay before a Cluster's failed tasks restart.
 _FIRST_RETRY_S: Final = 0.5
 # The longest delay. It must be shorter than a broker's Lease, or failures would be detected late.
-_LAST_RETRY_S: Final = 5.0
-# The watches of one Cluster: its own, one for each of 100 `allowedNamespaces`, and two for each tenant.
-_WATCHES: Final = 132 + 2 * MAX_TENANTS
+_MAX_RETRY_S: Final = 5.0
+# The limit leaves room for 32 watches of the Cluster's own objects, one for each of up to 100 `allowedNamespaces`, and
+# two for each tenant.
+_MAX_WATCHES_PER_CLUSTER: Final = 132 + 2 * MAX_TENANTS
 _WATCHED_BY_KOPF: Final = frozenset({"clusters", "topics", "users"})
 
 
@@ -71,6 +81,7 @@ class Application:
             self._client, lambda namespace: KubernetesStore(self._api, namespace), self.events, self._rng
         )
         self._lock = OperatorLock(self._client, settings.own_namespace, settings.identity, time.monotonic)
+        # The standby needs one watch for each Cluster, so it has its own connections with a higher limit.
         self._standby_api = KubernetesApi(access, ApiLimits(watches=MAX_CLUSTERS))
         self._standby = Standby(
             self._client, partial(KubernetesStore, self._standby_api), settings.namespace, time.monotonic
@@ -84,12 +95,15 @@ class Application:
         self._crds = CrdCheck(self._client)
         # Set when this process has acquired the operator's Lease.
         self._active = asyncio.Event()
+        # Set by `stop`, so that supervised tasks are not restarted any more.
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        # For each Cluster with a daemon, an event that is set when the daemon has ended.
-        self._ended: dict[ClusterKey, asyncio.Event] = {}
+        # For each Cluster with a daemon, an event that `operate` sets when the daemon has ended. `delete` waits for it,
+        # so that the daemon cannot recreate what the deletion removes.
+        self._daemon_ended: dict[ClusterKey, asyncio.Event] = {}
         # The UIDs of Clusters whose deletion policy was applied and that still exist.
-        self._deleted: set[str] = set()
+        self._finalized_uids: set[str] = set()
+        # Shared by all Clusters, so that a change of the operator restarts the brokers of only a few Clusters at once.
         self._turns = Turns(settings.clusters_at_once, settings.namespace)
 
     def is_ready(self) -> bool:
@@ -119,7 +133,10 @@ class Application:
         self._spawn(self._supervise(self._tables.run, "the reconciler of Tables"))
 
     async def stop(self) -> None:
-        """Cancel the tasks, release the lock, and close the connections."""
+        """Cancel the tasks, release the lock, and close the connections.
+
+        If the process stops because the operator is being uninstalled, it first says so in the status of every Cluster.
+        """
         self._stopping.set()
         for task in self._tasks:
             task.cancel()
@@ -137,11 +154,15 @@ class Application:
     async def operate(
         self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]], *, is_deleted: bool = False
     ) -> None:
-        """Run one Cluster until `stopped()` returns. With `is_deleted`, its objects are created despite its deletion."""
+        """Run one Cluster's daemon until `stopped()` returns.
+
+        The daemon normally creates no objects for a Cluster that is being deleted. `is_deleted` overrides that, for a
+        deletion that must start the brokers once more so that they can upload their newest records (see `foreground`).
+        """
         ended = asyncio.Event()
-        self._ended[namespace, name] = ended
+        self._daemon_ended[namespace, name] = ended
         # Each Cluster has its own connections, so that its watches cannot exhaust those of other Clusters.
-        api = KubernetesApi(self._access, ApiLimits(watches=_WATCHES))
+        api = KubernetesApi(self._access, ApiLimits(watches=_MAX_WATCHES_PER_CLUSTER))
         self.metrics.add_cluster(namespace, name)
         try:
             operation = ClusterOperation(
@@ -161,8 +182,8 @@ class Application:
         finally:
             ended.set()
             # A newer daemon for the same name may have replaced the entry. The entry and the series are then its own.
-            if self._ended.get((namespace, name)) is ended:
-                del self._ended[namespace, name]
+            if self._daemon_ended.get((namespace, name)) is ended:
+                del self._daemon_ended[namespace, name]
                 self.metrics.remove_cluster(namespace, name)
 
     async def delete(self, cluster: Object) -> None:
@@ -172,32 +193,39 @@ class Application:
         """
         metadata = cluster["metadata"]
         namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
-        if uid in self._deleted:
+        if uid in self._finalized_uids:
             return
-        ended = self._ended.get((namespace, name))
+        ended = self._daemon_ended.get((namespace, name))
         if ended is not None:
             await ended.wait()
         operate = partial(self.operate, namespace, name, is_deleted=True)
         store = KubernetesStore(self._api, namespace)
         await delete_cluster(self._client, store, cluster, self.events, operate)
-        self._deleted.add(uid)
+        self._finalized_uids.add(uid)
 
     def gone(self, namespace: str, name: str, uid: str, other_namespaces: Iterable[str]) -> None:
-        """Hand the Topics and Users of a deleted Cluster to `Orphans`."""
-        self._deleted.discard(uid)
+        """Forget a Cluster that no longer exists, and hand its Topics and Users to `Orphans`.
+
+        `other_namespaces` are the namespaces besides its own in which the Cluster may have had Topics and Users.
+        """
+        self._finalized_uids.discard(uid)
         for member_namespace in {namespace, *other_namespaces}:
             self.orphans.enqueue(member_namespace, namespace, name)
 
     def report_member(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
-        """Hand a Topic or User to `Orphans` if its Cluster may be missing, or is in a namespace that may not allow it."""
+        """Note that a Topic or User in `namespace` has changed, and refers to the given Cluster.
+
+        A Cluster's daemon watches its own namespace, so nothing more is needed there. Otherwise the Cluster may be
+        missing or may not allow the namespace, in which case no daemon handles the object. `Orphans` finds that out.
+        """
         is_foreign = namespace != cluster_namespace
-        has_daemon = (cluster_namespace, cluster_name) in self._ended
+        has_daemon = (cluster_namespace, cluster_name) in self._daemon_ended
         if is_foreign or not has_daemon:
             self.orphans.enqueue(namespace, cluster_namespace, cluster_name)
 
     async def _wait_for_crds(self) -> None:
         """Return when the API server serves the resources that Kopf watches. Kopf looks for them only once."""
-        backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_LAST_RETRY_S)
+        backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_MAX_RETRY_S)
         while True:
             try:
                 missing = _WATCHED_BY_KOPF - await self._client.served_resources(API_VERSION)
@@ -231,14 +259,20 @@ class Application:
         os.kill(os.getpid(), signal.SIGTERM)  # Kopf shuts down cleanly.
 
     async def _supervise(self, work: Callable[[], Awaitable[None]], name: str) -> None:
+        """Run `work` until the process stops, and restart it whenever it fails or returns. `name` is for the log."""
         await run_with_restarts(work, self._stopping.wait, name=name, backoff=Backoff(self._rng, first_s=0.5))
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
+        """Start a task that `stop` will cancel."""
         self._tasks.append(asyncio.get_running_loop().create_task(work))
 
 
 class ClusterOperation:
-    """One Cluster's daemon."""
+    """Runs everything that one Cluster needs, and restarts all of it if any part fails.
+
+    The *controller* manages Kafka's state, such as partition leaders and topics. The *resource loop* manages the
+    Kubernetes objects, such as the StatefulSet and the Services. Both are built again for each restart.
+    """
 
     def __init__(
         self,
@@ -255,7 +289,9 @@ class ClusterOperation:
         observed: Observation | None,
         is_deleted: bool = False,
     ) -> None:
-        """`enqueue` is `Orphans.enqueue`.
+        """Prepare the daemon. It takes ownership of `api`, and closes it when `run` ends.
+
+        `enqueue` is `Orphans.enqueue`, which takes over a namespace that the Cluster no longer serves.
 
         `observed` is what this process saw of the brokers' Leases while it was a standby. Only the first controller
         resumes from it. A controller that is restarted after a failure starts without it.
@@ -275,7 +311,7 @@ class ClusterOperation:
 
     async def run(self, stopped: Callable[[], Awaitable[object]]) -> None:
         """Run until `stopped()` returns. Raises nothing but CancelledError."""
-        backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_LAST_RETRY_S)
+        backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_MAX_RETRY_S)
         name = f"Cluster {self._namespace}/{self._name}"
         try:
             await run_with_restarts(self._work, stopped, name=name, backoff=backoff)
@@ -284,7 +320,8 @@ class ClusterOperation:
 
     async def _work(self) -> None:
         """Build the Cluster's controllers and its resource loop, and run them until one of them ends."""
-        # The callbacks below refer to these two, which can only be built from the callbacks.
+        # The callbacks below use these two objects, but are also needed to build them. That works because no callback is
+        # called before both are assigned.
         controller: Controller
         resources: ResourceLoop
         observed, self._observed = self._observed, None
@@ -300,7 +337,8 @@ class ClusterOperation:
             SecretPasswords(KubernetesClient(self._api)),
             login_connection,
             lambda lease: resources.pods.http_endpoint(lease),  # noqa: PLW0108 - `resources` needs the controller first
-            # A misspelled name would create a Topic that is not in Git, in an etcd that all teams share.
+            # With automatic creation, a client's misspelled topic name would create a Topic that is not in Git, in an
+            # etcd that all teams share.
             auto_create_topics=False,
             monotonic=time.monotonic,
             open_store=partial(KubernetesStore, self._api),

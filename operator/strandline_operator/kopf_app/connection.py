@@ -1,4 +1,12 @@
-"""Corrects two behaviours of Kopf's API client that it has no settings for."""
+"""Corrects two behaviours of Kopf's API client that Kopf has no settings for.
+
+The operator reaches the API server through two clients: Kopf's and its own. `handlers` applies both corrections to
+Kopf's client when the process starts:
+
+- `Connection` makes Kopf verify the API server's certificate as kubectl and our own client do, so that both clients
+  accept the same servers.
+- `restarting_failed_watches` keeps an error in a watch from ending the process.
+"""
 
 from __future__ import annotations
 
@@ -30,16 +38,19 @@ class Connection(kopf.ConnectionInfo):
         return cls(**{field.name: getattr(info, field.name) for field in dataclasses.fields(info)})
 
     def as_ssl_context(self) -> ssl.SSLContext:
-        """Return the context of Kopf's session."""
+        """Return the TLS context for Kopf's HTTP session, with kubectl's rules for verification."""
         return verify_like_kubectl(super().as_ssl_context())
 
 
 @contextlib.contextmanager
 def restarting_failed_watches() -> Iterator[None]:
-    """Make Kopf list and watch again after any ERROR event, as client-go does.
+    """Within this block, make Kopf list and watch again after any ERROR event, as Kubernetes' Go client does.
 
-    Kopf exits after an ERROR event other than 410. An API server sends such events in normal operation, for example 504
-    if its cache lags. This replaces a private function of Kopf, whose caller calls it again whenever it returns.
+    Kopf exits after an ERROR event with any code other than 410 (Gone). But an API server sends such events in normal
+    operation, for example 504 if its cache lags.
+
+    The block replaces Kopf's private function `continuous_watch` with a wrapper that returns instead of raising. That is
+    enough to restart the watch, because Kopf calls the function again whenever it returns.
     """
     original = watching.continuous_watch
 

@@ -1,7 +1,13 @@
-"""Compares the schemas that the API server serves with the packaged CRDs, at the operator's start and every minute.
+"""Detects that the installed CRDs are older than the operator.
 
-The schemas come from `/openapi/v3`, which every authenticated client may read. The operator therefore needs no permission
-for CustomResourceDefinitions. `controller.status.crd_problems` decides what follows from a difference.
+`helm upgrade` does not update CRDs, and the API server silently drops the fields that a CRD does not declare. A new
+feature could therefore appear to be configured and have no effect. `CrdCheck` compares the schemas that the API server
+serves with the CRDs that are packaged with the operator, at the operator's start and every minute. The kinds and fields
+that the API server lacks are called *gaps*. Each Cluster's controller receives them, and
+`controller.status.crd_problems` decides what to report.
+
+The schemas come from `/openapi/v3`, which every authenticated client may read. The operator therefore needs no
+permission for CustomResourceDefinitions.
 """
 
 from __future__ import annotations
@@ -31,11 +37,12 @@ class CrdCheck:
         self._client = client
         # Whether the last check failed. Only the first failure in a row is logged.
         self._is_unreadable = False
-        # Set and replaced whenever `gaps` changes.
+        # Wakes the callers of `follow`. When `gaps` changes, `check` sets this event and replaces it with a new one. Every
+        # waiter thus wakes once, and none has to clear an event that the others share.
         self._changed = asyncio.Event()
 
     async def check(self) -> None:
-        """Compare the schemas once. If they cannot be read, the last result stays."""
+        """Compare the schemas once, and log and publish a changed result. If they cannot be read, `gaps` stays as it is."""
         try:
             schemas = await self._client.served_schemas(API_VERSION)
             gaps = find_gaps(schemas, await self._client.served_resources(API_VERSION))

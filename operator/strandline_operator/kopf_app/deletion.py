@@ -1,15 +1,23 @@
-"""Applies a Cluster's deletion policy.
+"""Applies a Cluster's `deletionPolicy` while a finalizer keeps the deleted Cluster from disappearing.
 
-Kubernetes deletes the objects that the Cluster owns: pods, Services and configuration. Volumes and cluster state have no
-owner. `Retain` leaves them for a later Cluster of the same name, and `Delete` removes them here. After `DEADLINE_S` the
-finalizer is released regardless, and an Event says what may be left.
+Kubernetes itself deletes the objects that the Cluster owns: pods, Services and configuration. The volumes and the
+cluster's state, such as its PartitionSets, have no owner, so the policy decides about them. The brokers run until the
+finalizer is released, and have a last job if the Cluster has a bucket for tiered storage (design 7.6):
 
-The brokers run until the finalizer is released. If the Cluster has a bucket, they first flush for `Retain`, or mark the
-cluster as deleted in the bucket for `Delete` (design 7.6). A suspended Cluster is not woken for that.
-A foreground deletion stops the brokers early, so they are started again for the flush (see `foreground`).
+    policy    volumes and state                       the brokers' last job
+    Retain    stay for a Cluster of the same name     flush: upload the records that the bucket still lacks
+    Delete    are purged by this module               mark the cluster as deleted in the bucket
 
-The deletion or its policy may come from an old backup of etcd, and no recovery can bring a volume back. So nothing is
-deleted if a broker finds that the state in Kubernetes is older than the state that the broker has seen.
+The mark keeps a new Cluster of the same name from restoring the deleted one. A suspended Cluster has no running brokers,
+and is not woken for either job. A foreground deletion stops the brokers early, so they are started again for the flush
+(see `foreground`).
+
+A deletion must not hang, so every wait has a time limit. The finalizer is released whatever the outcome, and an Event
+says what may be left.
+
+If etcd was restored from a backup, the deletion or its policy may be outdated, and a deleted volume cannot be brought
+back. So nothing is purged if a broker finds that the state in Kubernetes is older than the state that the broker has
+seen.
 """
 
 from __future__ import annotations
@@ -55,18 +63,23 @@ from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
+# The time limit for all steps of the policy Delete.
 DEADLINE_S: Final = 35.0
+# The time limit for the flush of the policy Retain.
 FLUSH_TIMEOUT_S: Final = 20.0
+# The wait for a flush ends earlier if the flush has problems and makes no progress for this long.
 FLUSH_BLOCKED_TIMEOUT_S: Final = 10.0
 MARK_TIMEOUT_S: Final = 5.0
 """The wait for the deletion mark, which counts towards `DEADLINE_S`."""
 RENEWAL_TIMEOUT_S: Final = 10.0
 """The wait for the brokers to renew their Leases, which counts towards `DEADLINE_S` too."""
 _POLL_INTERVAL_S: Final = 0.5
+# The time limit for a read without which the deletion can continue.
 _READ_TIMEOUT_S: Final = 2.0
 _MAX_EVENT_LENGTH: Final = 1000
-# The StatefulSet comes first, because it would recreate the volume claims.
-_REMOVED: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
+# The kinds that the policy Delete removes, in order. The StatefulSet comes first, because it would recreate the volume
+# claims.
+_PURGED_KINDS: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
 
 Operate = Callable[[Callable[[], Awaitable[object]]], Awaitable[None]]
 """Runs the deleted Cluster's daemon again, until the given function returns."""
@@ -98,7 +111,10 @@ async def delete_cluster(
     events: EventPoster,
     operate: Operate,
 ) -> None:
-    """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
+    """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server.
+
+    The outcome is reported only through Events. `operate` is called if the brokers must be started again to flush.
+    """
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
     cluster_events = _ClusterEvents(events, namespace, name, uid)
@@ -217,14 +233,23 @@ def _advice_for_retained(name: str) -> str:
 
 
 async def _may_be_outdated(store: ClusterStore, name: str) -> bool:
-    """Return whether a recovery is unfinished, after every running broker has had the chance to start one."""
+    """Return whether etcd may have been restored from a backup, so that the deletion cannot be trusted.
+
+    A broker that finds the store older than its own view reports that in its Lease, which starts a recovery. This
+    function therefore first waits until every running broker has renewed its Lease, and only then looks for such a
+    report or an unfinished recovery.
+    """
     view = ClusterView(store, name, kinds=(CLUSTER_STATE, LEASE))
     async with in_background(view.run()):
         await view.wait_fresh()
-        renewals = {lease.broker_id: lease.renew_time for lease in view.leases.values() if lease.held}
+        first_renew_times = {
+            lease.broker_id: lease.renew_time for lease in view.leases.values() if lease.held
+        }
 
         def have_renewed(_: ClusterView) -> bool:
-            return all(lease.renew_time != renewals.get(lease.broker_id) for lease in view.leases.values())
+            return all(
+                lease.renew_time != first_renew_times.get(lease.broker_id) for lease in view.leases.values()
+            )
 
         with contextlib.suppress(TimeoutError):  # Brokers that are down must not prevent a deletion.
             await view.wait_until(have_renewed, RENEWAL_TIMEOUT_S)
@@ -232,7 +257,10 @@ async def _may_be_outdated(store: ClusterStore, name: str) -> bool:
 
 
 async def _is_namespace_deleted(client: KubernetesClient, namespace: str) -> bool:
-    """Whether the namespace is known to be terminating. An operator for one namespace may lack the permission to know."""
+    """Return whether the namespace is known to be terminating.
+
+    The result is False if the read fails. An operator for a single namespace may lack the permission for it.
+    """
     with contextlib.suppress(ApiRejection, StoreError, TimeoutError):
         async with asyncio.timeout(_READ_TIMEOUT_S):
             namespaces, _ = await client.list(NAMESPACE, None, fields={"metadata.name": namespace})
@@ -296,7 +324,7 @@ async def wait_for_deletion_mark(store: ClusterStore, name: str, uid: str) -> bo
 
 
 async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
-    """Delete the Cluster's objects, and repeat until its pods are gone. The caller limits the time."""
+    """Delete the Cluster's volumes and state, and repeat until its pods are gone. The caller limits the time."""
     while True:
         try:
             if not await _is_being_deleted(client, namespace, name, uid):
@@ -304,23 +332,26 @@ async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) 
                     "Cluster %s/%s is not the one that was deleted; nothing is purged", namespace, name
                 )
                 return
-            for kind in _REMOVED:
-                await _remove(client, kind, namespace, name)
-            await _disown_credentials(client, namespace, name, uid)
-            # A running broker would recreate its Lease.
+            for kind in _PURGED_KINDS:
+                await _delete_all_of_kind(client, kind, namespace, name)
+            await _discard_credentials(client, namespace, name, uid)
+            # The Leases are removed only after the last pod has ended, because a running broker would recreate its
+            # Lease.
             pods, _ = await client.list("Pod", namespace, {LABEL_CLUSTER: name})
             if not pods:
-                await _remove(client, LEASE, namespace, name)
+                await _delete_all_of_kind(client, LEASE, namespace, name)
                 return
         except (ApiRejection, Unavailable) as error:
             logger.warning("purging Cluster %s/%s failed; retrying: %s", namespace, name, error)
         await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-async def _disown_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
-    """Make the Cluster the owner of the credentials Secret, because the operator may not delete Secrets itself.
+async def _discard_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
+    """Arrange for the Secret with the users' credentials to disappear with the Cluster.
 
-    OpenShift denies that change to a subject that may not delete the object. The Secret then stays, without any user.
+    The operator has no permission to delete Secrets. It makes the Cluster the Secret's owner instead, so that
+    Kubernetes' garbage collector deletes the Secret. OpenShift denies a change of owner to an account that may not
+    delete the object. In that case the Secret stays, but its credentials are removed.
     """
     owner = {"apiVersion": API_VERSION, "kind": CLUSTER, "name": name, "uid": uid}
     secret = credentials_secret_name(name)
@@ -346,7 +377,11 @@ async def _empty_credentials(client: KubernetesClient, namespace: str, name: str
 
 
 async def _is_being_deleted(client: KubernetesClient, namespace: str, name: str, uid: str) -> bool:
-    """Confirm the deletion with a fresh read, because the event may be old."""
+    """Return whether this very Cluster is still being deleted with the policy Delete.
+
+    The watch event that began the deletion may be old, and a new Cluster may have taken the name since. The purge finds
+    objects by the Cluster's name, so it would destroy that Cluster's data without this fresh read.
+    """
     current = await client.get(CLUSTER, namespace, name)
     return (
         current is not None
@@ -356,7 +391,8 @@ async def _is_being_deleted(client: KubernetesClient, namespace: str, name: str,
     )
 
 
-async def _remove(client: KubernetesClient, kind: str, namespace: str, cluster_name: str) -> None:
+async def _delete_all_of_kind(client: KubernetesClient, kind: str, namespace: str, cluster_name: str) -> None:
+    """Delete the Cluster's objects of one kind, except those whose deletion has already begun."""
     if kind == "PersistentVolumeClaim":
         objects = await list_own_claims(client, namespace, cluster_name)
     else:

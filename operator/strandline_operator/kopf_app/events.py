@@ -1,6 +1,10 @@
-"""Posts notices as Kubernetes Events.
+"""Posts the operator's notices as Kubernetes Events, which users see in `kubectl describe`.
 
-Kopf could post them, but its queue has no limit. Here, notices beyond the limit are only logged.
+A `Notice` describes something that has happened to one object, such as the restart of a Cluster's broker. The code that
+reports a notice must not wait for the API server, so `EventPoster` queues the notices and posts them from one task.
+
+Kopf could post Events too, but its queue has no limit. This queue is limited, and drops Events when it is full. Every
+notice is also logged, so the log remains complete.
 """
 
 from __future__ import annotations
@@ -20,20 +24,28 @@ from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
+# The capacity of the queue.
 MAX_WAITING: Final = 1_000
+# The name under which the operator appears as the source of an Event.
 _COMPONENT: Final = "strandline-operator"
-# Kubernetes' own limit.
-_MAX_MESSAGE: Final = 1024
+# Kubernetes' limit for the length of an Event's message.
+_MAX_MESSAGE_LENGTH: Final = 1024
 
 
-class _Waiting(NamedTuple):
+class _QueuedNotice(NamedTuple):
+    """A notice, with the namespace and the UID of the object that it is about."""
+
     namespace: str
     notice: Notice
     uid: str
 
 
 def event_object(namespace: str, notice: Notice, uid: str, now: datetime) -> Object:
-    """Return the Event for a notice about one of Strandline's objects."""
+    """Return the Event for a notice about one of Strandline's objects.
+
+    `uid` is the UID of that object, or an empty string if it is unknown. Without the UID the Event is still stored, but
+    `kubectl describe` does not show it.
+    """
     time = now.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     involved: dict[str, Any] = {
         "apiVersion": API_VERSION,
@@ -46,10 +58,11 @@ def event_object(namespace: str, notice: Notice, uid: str, now: datetime) -> Obj
     return {
         "apiVersion": "v1",
         "kind": "Event",
+        # The API server appends a random suffix, so a long name is cut to leave room for it.
         "metadata": {"namespace": namespace, "generateName": f"{notice.name[:200]}."},
         "involvedObject": involved,
         "reason": notice.reason,
-        "message": notice.message[:_MAX_MESSAGE],
+        "message": notice.message[:_MAX_MESSAGE_LENGTH],
         "type": "Warning" if notice.warning else "Normal",
         "source": {"component": _COMPONENT},
         "reportingComponent": _COMPONENT,
@@ -61,12 +74,12 @@ def event_object(namespace: str, notice: Notice, uid: str, now: datetime) -> Obj
 
 
 class EventPoster:
-    """Posts notices in order. `post` never blocks, and `run` needs a task."""
+    """Posts notices in order. `post` never blocks, and the owner must run `run` in a task to empty the queue."""
 
     def __init__(self, client: KubernetesClient, now: Callable[[], datetime]) -> None:
         self._client = client
         self._now = now
-        self._queue: asyncio.Queue[_Waiting] = asyncio.Queue(MAX_WAITING)
+        self._queue: asyncio.Queue[_QueuedNotice] = asyncio.Queue(MAX_WAITING)
 
     def post(self, namespace: str, notice: Notice, uid: str = "") -> None:
         """Log a notice and enqueue its Event. If the queue is full, the Event is dropped."""
@@ -75,7 +88,7 @@ class EventPoster:
             level, "%s %s/%s: %s: %s", notice.kind, namespace, notice.name, notice.reason, notice.message
         )
         try:
-            self._queue.put_nowait(_Waiting(namespace, notice, uid))
+            self._queue.put_nowait(_QueuedNotice(namespace, notice, uid))
         except asyncio.QueueFull:
             logger.warning("the Event queue is full, so this Event is not posted")
 

@@ -1,11 +1,18 @@
 """Detects that a foreground deletion has stopped a Cluster's brokers before their last flush.
 
-A Cluster's finalizer keeps the brokers running during a background deletion, which is kubectl's default. In a foreground
-deletion, which is Argo CD's default, Kubernetes deletes the StatefulSet at once, whatever finalizers the Cluster has. The
-operator then starts the brokers once more, so that the bucket gets the newest records (design 7.6).
+Before a deleted Cluster disappears, its brokers *flush*: they upload the records that the bucket still lacks. Whether
+they are still running by then depends on how the Cluster was deleted:
 
-The alternative is a StatefulSet that the Cluster does not own. Its brokers would outlive a Cluster whose finalizer was
-removed by hand.
+- In a *background* deletion, which is kubectl's default, Kubernetes deletes the Cluster's StatefulSet only after the
+  Cluster is gone. The Cluster's finalizer therefore keeps the brokers running.
+- In a *foreground* deletion, which is Argo CD's default, Kubernetes deletes the StatefulSet at once, whatever finalizers
+  the Cluster has.
+
+If a flush fails, `deletion` asks this module whether the second case applies, and then starts the brokers once more
+(design 7.6).
+
+A StatefulSet that the Cluster does not own would avoid the restart. But its brokers would outlive a Cluster whose
+finalizer was removed by hand.
 """
 
 from __future__ import annotations
@@ -24,7 +31,11 @@ RESTART_TIMEOUT_S: Final = 300.0
 
 
 async def needs_restart_to_flush(client: KubernetesClient, cluster: Object) -> bool:
-    """Return whether a deleted Cluster has had brokers, and its deletion has taken them. False if that is unknown."""
+    """Return whether a deleted Cluster had brokers, and its deletion has stopped them.
+
+    Brokers' Leases have no owner, so a Lease proves that a broker has run. The result is False if the objects cannot be
+    read.
+    """
     meta = ObjectMeta.from_object(cluster)
     if is_paused(meta):
         return False  # The operator creates no objects for a paused Cluster.
@@ -37,9 +48,10 @@ async def needs_restart_to_flush(client: KubernetesClient, cluster: Object) -> b
 
 
 def _has_survived(stateful_set: Object, cluster: ObjectMeta) -> bool:
-    """Return whether the Cluster's deletion has left a StatefulSet alone.
+    """Return whether a StatefulSet existed before the Cluster's deletion and is not being deleted itself.
 
-    A StatefulSet that is newer than the deletion belongs to a restart which an earlier operator began.
+    A newer StatefulSet does not count. An earlier operator process created it to restart the brokers for the flush, and
+    this process must finish that restart.
     """
     meta = ObjectMeta.from_object(stateful_set)
     if meta.deletion_timestamp is not None:

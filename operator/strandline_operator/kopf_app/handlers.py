@@ -1,12 +1,22 @@
-"""The handlers that Kopf calls: startup and cleanup, one daemon per Cluster, and events of Topics and Users.
+"""Connects the operator to Kopf, the framework that watches Kubernetes objects and calls a handler for each change.
 
-Importing this module registers the handlers, so only the operator process imports it. Design section 4 has the context.
+The handlers only translate Kopf's arguments and call the `Application`. They find it in the *memo*, a dictionary that
+Kopf passes to every handler and copies for each object. Importing this module registers the handlers, so only the
+operator process imports it. `run_operator` is the entry point, and design section 4 has the context.
 
-- Topics use `on.event`, because update handlers would annotate every Topic.
-- There is no `worker_limit`, because it makes a thousand new Topics arrive very slowly.
-- The deletion handler is filtered to deleted objects, so that Kopf stores nothing in Clusters either.
-- Handlers that use the application are coroutines, because Kopf would run a plain function in another thread.
-- The daemon runs for as long as its Cluster exists (see `application`). `cancellation_backoff` lets it stop cleanly.
+    handler            Kopf calls it                         it
+    start, stop        when the process starts and stops     acquires and releases the operator's Lease
+    operate            once for each Cluster, as a daemon    runs the Cluster for as long as it exists
+    delete             when a Cluster is being deleted       applies the deletionPolicy
+    cluster_event      for every change of a Cluster         notices that the Cluster is gone
+    member_event       for every change of a Topic or User   notices that its Cluster may be missing
+
+Some of Kopf's features are avoided on purpose:
+
+- Kopf's update handlers store their progress in annotations of the object. Topics and Users therefore use `on.event`,
+  which stores nothing. For the same reason, the deletion handler is filtered to Clusters that are being deleted.
+- Kopf's `worker_limit` is not set, because it makes a thousand new Topics arrive very slowly.
+- Kopf would run a plain function in another thread, so the handlers that use the application are coroutines.
 """
 
 from __future__ import annotations
@@ -54,14 +64,16 @@ class Backoffs:
 
 def configure(settings: kopf.OperatorSettings) -> None:
     """Override Kopf's defaults."""
-    settings.peering.standalone = True  # Kopf's peering pauses operators but elects none; see `lock`.
+    # Kopf's peering only pauses operators and elects none, so `lock` does the election instead.
+    settings.peering.standalone = True
     settings.persistence.finalizer = FINALIZER
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=GROUP)
     settings.persistence.diffbase_storage = kopf.AnnotationsDiffBaseStorage(prefix=GROUP, key="last-handled")
     settings.background.cancellation_polling = 1.0
     # Scanning would load every CRD of the Kubernetes cluster, which can exceed the operator's memory limit.
     settings.scanning.disabled = True
-    settings.posting.enabled = False  # `events` posts the Events; Kopf would post its log.
+    # Kopf would post its log lines as Events. The module `events` posts the operator's Events instead.
+    settings.posting.enabled = False
     # Watches that end during an API server restart reconnect quickly.
     settings.watching.reconnect_backoff = 0.5
     settings.watching.connect_timeout = 5.0
@@ -113,13 +125,17 @@ async def operate(
         await stopped.wait()
 
     async with in_background(until_stopped()) as stopping:
-        await application.operate(namespace, name, lambda: is_done_before(stopping, _gone(memo)))
+        # The daemon ends when Kopf stops it or when the Cluster is gone, whichever comes first.
+        await application.operate(
+            namespace, name, lambda: is_done_before(stopping, _cluster_gone_event(memo))
+        )
 
 
-def _gone(memo: kopf.Memo) -> asyncio.Event:
-    """Return the event that is set when a Cluster no longer exists. Each object has its own memo.
+def _cluster_gone_event(memo: kopf.Memo) -> asyncio.Event:
+    """Return the event that `cluster_event` sets when a Cluster no longer exists, and that ends the Cluster's daemon.
 
-    Kopf does not stop the daemon of an object whose finalizer was removed before its deletion.
+    Kopf normally stops the daemon itself, but not if the Cluster's finalizer was removed before the deletion. Each
+    object has its own memo, so both handlers get the same event for the same Cluster.
     """
     gone: asyncio.Event = memo.setdefault("gone", asyncio.Event())
     return gone
@@ -148,9 +164,9 @@ async def cluster_event(
     memo: kopf.Memo,
     **_: Any,
 ) -> None:
-    """Report deleted Clusters to the application."""
+    """When a Cluster has disappeared, end its daemon and report the namespaces that may still have its Topics and Users."""
     if event["type"] == "DELETED":
-        _gone(memo).set()
+        _cluster_gone_event(memo).set()
         application: Application = memo.application
         tenant_namespaces = [tenant["namespace"] for tenant in body.status.get("tenants") or ()]
         allowed_namespaces = body.spec.get("allowedNamespaces") or ()
@@ -172,9 +188,11 @@ async def member_event(
 
 
 def demote_retries(record: logging.LogRecord) -> bool:
-    """Lower the level of Kopf's errors about requests that it retries. This is a logging filter.
+    """Filter log records so that a request which Kopf retries is not logged as an error.
 
-    The API server responds with 429 while it initializes the storage of a new CRD, so a first install logs some.
+    A 429 (Too Many Requests) becomes INFO, because every first install causes some while the API server initializes the
+    storage of the new CRDs. Other retries become WARNING. The filter changes the record's level in place, and returns
+    whether the record should still be logged at that level.
     """
     if record.levelno != logging.ERROR or not record.name.startswith("kopf."):
         return True
@@ -186,7 +204,7 @@ def demote_retries(record: logging.LogRecord) -> bool:
 
 
 def run_operator(access: Access, settings: OperatorSettings, liveness_url: str | None) -> None:
-    """Run until SIGTERM. Called by `strandline operator`."""
+    """Run the operator until SIGTERM. `strandline operator` calls this. Without `liveness_url`, no HTTP port is opened."""
     # Kopf would log a line for every event of every Topic.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # A filter on the logger "kopf" would not see the records of its children.

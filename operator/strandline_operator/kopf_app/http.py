@@ -1,6 +1,12 @@
-"""The operator's HTTP port: probes and metrics.
+"""Serves the operator's HTTP port, for Kubernetes' probes and for Prometheus.
 
-Kopf's own endpoint opens only after the startup handlers have returned, which they never do in a standby.
+    path                      response
+    that of the liveness URL  200 for as long as the event loop runs
+    /readyz                   200 if this process is the active operator or could take over, and otherwise 503
+    /metrics                  the metrics in Prometheus' text format
+
+Kopf has a liveness endpoint of its own, but opens it only after the startup handlers have returned. A standby operator
+waits in its startup handler until it becomes active, so it would fail its liveness probe.
 """
 
 from __future__ import annotations
@@ -16,7 +22,11 @@ from prometheus_client.registry import Collector
 
 
 class _Snapshot(Collector):
-    """A registry's values at one moment. A thread formats them, because thousands of Topics would delay an election."""
+    """A copy of a registry's values that another thread can format safely.
+
+    Formatting the metrics of thousands of Topics would block the event loop and delay leader elections, so a thread does
+    it. The collectors read state that belongs to the event loop, so the values are copied on the loop first.
+    """
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._families = list(registry.collect())
@@ -30,7 +40,10 @@ class _Snapshot(Collector):
 async def serve(
     liveness_url: str, registry: CollectorRegistry, is_ready: Callable[[], bool]
 ) -> AsyncIterator[int]:
-    """Serve `liveness_url`, and `/readyz` and `/metrics` on the same port, which is yielded. Raises OSError."""
+    """Serve HTTP on the host and port of `liveness_url` for the duration of the block, and yield the bound port.
+
+    Raises OSError if the port cannot be opened.
+    """
     url = urlsplit(liveness_url)
 
     async def handle(request: web.Request) -> web.Response:
@@ -43,7 +56,8 @@ async def serve(
             response = _readiness_response(is_ready())
         else:
             response = web.Response(status=404, text="not found\n")
-        # At shutdown Kopf waits 5 s for tasks that it does not know, such as those of idle connections.
+        # An idle connection keeps a task alive, and at shutdown Kopf waits 5 s for tasks that it does not know. Closing
+        # every connection after its response avoids that delay.
         response.force_close()
         return response
 

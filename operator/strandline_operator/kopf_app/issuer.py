@@ -1,6 +1,12 @@
-"""Reads and writes the Secrets of the certificates that the operator issues. `kubernetes.certificates` decides.
+"""Stores the TLS certificates that the operator issues for a Cluster's listeners.
 
-Every write of a Secret is conditional, so two operators that run at once agree on one CA.
+A listener can ask the operator for its certificate. The operator then keeps a certificate authority (CA) for the Cluster
+in one Secret, the listener's certificate in another, and the CA's public certificate in a ConfigMap.
+`kubernetes.certificates` decides which of them must be created or renewed. This module makes the requests, and
+`ResourceLoop` calls it in every reconciliation.
+
+Two operator processes may run at once, and each could generate a CA. A Secret is therefore written only if it has not
+changed since it was read. The process that loses abandons its plan, and uses the winner's CA in its next attempt.
 """
 
 from __future__ import annotations
@@ -23,7 +29,8 @@ from strandline_operator.kubernetes.plan import Key, key_of
 
 logger = logging.getLogger(__name__)
 
-_RETRY: Final = timedelta(seconds=5)
+# The delay before the next attempt after another writer has changed a Secret.
+_CONFLICT_RETRY_DELAY: Final = timedelta(seconds=5)
 _DENIED: Final = Problem(
     Reason.CERTIFICATE_NOT_ISSUED,
     "the operator may not read Secrets; set the chart value brokers.passwords to true, or remove tls.issuer",
@@ -32,13 +39,13 @@ _DENIED: Final = Problem(
 
 @dataclass(frozen=True, slots=True)
 class Issuance:
-    """The result of a pass."""
+    """The result of `issue_certificates`, for the Cluster's status and for scheduling the next call."""
 
     problems: Sequence[Problem] = ()
     expiries: Mapping[str, datetime] = field(default_factory=dict)
     """When each certificate expires, by the name of its Secret."""
     due: datetime | None = None
-    """When the next pass is needed, for a renewal or a retry."""
+    """When the next call is needed, for a renewal or a retry. None if nothing is scheduled."""
 
 
 async def issue_certificates(
@@ -48,22 +55,26 @@ async def issue_certificates(
     notify: Callable[[Notice], None],
     now: datetime,
 ) -> Issuance:
-    """Give each Secret in `hosts` a current certificate for its names. Raises the client's errors."""
+    """Create or renew the certificates that need it, and post an Event for each written Secret.
+
+    `hosts` maps the name of each Secret to the host names that its certificate must cover. A missing permission to read
+    Secrets is returned as a problem. The client's other errors are raised.
+    """
     if not hosts:
         return Issuance()
     try:
-        stored = await _read(client, blueprint, hosts)
+        stored = await _read_certificate_objects(client, blueprint, hosts)
     except Denied:
         return Issuance([_DENIED])
     plan = plan_certificates(blueprint, hosts, stored, now)
     due = min(plan.renewals, default=None)
     are_all_written = True
     for secret in plan.secrets:
-        is_written = await _write(client, secret)
+        is_written = await _write_if_unchanged(client, secret)
         if not is_written:
             # Another writer came first, so the rest of the plan is outdated.
             are_all_written = False
-            due = now + _RETRY
+            due = now + _CONFLICT_RETRY_DELAY
             break
         stored[key_of(secret)] = secret
         notify(_issued_notice(blueprint, secret))
@@ -87,8 +98,12 @@ def _issued_notice(blueprint: Blueprint, secret: Object) -> Notice:
     return Notice(CLUSTER, blueprint.name, "CertificateIssued", message)
 
 
-async def _read(client: KubernetesClient, blueprint: Blueprint, secrets: Iterable[str]) -> dict[Key, Object]:
-    # The CA is written first and read last. Otherwise another operator's new certificate could seem to have lost its CA.
+async def _read_certificate_objects(
+    client: KubernetesClient, blueprint: Blueprint, secrets: Iterable[str]
+) -> dict[Key, Object]:
+    """Return the CA's ConfigMap, the named Secrets and the CA's Secret, as far as they exist."""
+    # An operator writes a new CA before the certificates that it signs, so the CA is read last. In the other order, this
+    # process could see another operator's new certificate without its CA, and conclude that the CA was lost.
     keys = [
         ("ConfigMap", blueprint.ca_config_map),
         *(("Secret", name) for name in secrets),
@@ -102,7 +117,7 @@ async def _read(client: KubernetesClient, blueprint: Blueprint, secrets: Iterabl
     return stored
 
 
-async def _write(client: KubernetesClient, secret: Object) -> bool:
+async def _write_if_unchanged(client: KubernetesClient, secret: Object) -> bool:
     """Create or update a Secret. Return False if it has changed since it was read."""
     metadata = secret["metadata"]
     if "resourceVersion" not in metadata:

@@ -1,10 +1,12 @@
-"""Warns before the CA expires with which clients verify a listener.
+"""Warns in a Cluster's status before the certificate authority (CA) of a TLS listener expires.
 
-Kafka clients read their CAs only at startup. For example, cert-manager renews a CA of 90 days after 60 days. The
-listener's chain is then always valid, but a running client fails when its own copy of the old CA expires.
+Kafka clients read the CAs that they trust only at startup, so renewing a CA does not help a client that is already
+running. For example, cert-manager renews a CA that is valid for 90 days after 60 days. The listener always presents a
+valid chain, but on day 90 a long-running client fails, because its own copy of the old CA has expired.
 
-The brokers' own warning about certificates does not cover this. Its warning period shrinks with a certificate's validity,
-and brokers cannot see a CA that is only in the Secret's `ca.crt`. The period here is fixed.
+The brokers warn about expiring certificates too, but miss this case for two reasons. They warn later for a certificate
+with a short validity, so a punctual renewal never triggers the warning. They also cannot see a CA that is only in the
+Secret's `ca.crt`. The operator therefore reads the Secrets itself, and uses a fixed warning period.
 """
 
 from __future__ import annotations
@@ -20,6 +22,8 @@ from strandline_operator.kubernetes.authority import trust_anchor
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 
+# The warning begins this long before the expiry. A CA that is valid for only 90 days is thus reported from its first
+# day.
 _WARNING_PERIOD: Final = timedelta(days=90)
 
 

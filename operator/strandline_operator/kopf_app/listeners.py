@@ -1,6 +1,13 @@
-"""Reads a Cluster's TLSRoutes, and reports problems of its external listeners.
+"""Explains in a Cluster's status why clients cannot reach a listener, or can reach it too easily.
 
-The Gateway API is optional. If routes cannot be read, the pass continues without them, and the other listeners work.
+An *external* listener serves clients outside the Kubernetes cluster, through a load balancer, a node port or a TLSRoute.
+A TLSRoute is an object of the Gateway API that asks a shared gateway to forward the TLS connections for a host name to a
+Service. The gateway reports in the route's status whether it has accepted the route.
+
+`ResourceLoop` calls these functions in every reconciliation. `blueprint` is the Cluster's spec together with the
+operator's settings, and `observed` holds the Cluster's existing objects by kind and name. Only `read_routes` makes a
+request. The Gateway API is an optional part of Kubernetes, so a reconciliation that cannot read routes continues without
+them, and the other listeners work.
 """
 
 from __future__ import annotations
@@ -19,11 +26,14 @@ from strandline_operator.kubernetes.exposure import Exposure, open_to
 from strandline_operator.kubernetes.plan import Key, key_of
 from strandline_operator.kubernetes.services import GATEWAY_API_VERSION, tls_routes
 
-_MAX_REASON: Final = 300
-# Envoy Gateway reports this for a Service without a pod. Other conditions report missing pods and suspensions.
+# The length to which a message from the API server or a gateway is cut.
+_MAX_REASON_LENGTH: Final = 300
+# The next three reasons in a route's conditions are no mistakes of the user. Envoy Gateway reports the first for a
+# Service without a pod. Missing pods and suspensions already appear elsewhere in the Cluster's status.
 _NO_ENDPOINTS: Final = "EndpointsNotFound"
 # Gateway API's reason for a route that the gateway has not processed yet.
 _PENDING: Final = "Pending"
+# Gateway API's reason for a route whose Service the gateway has not seen.
 _NO_SERVICE: Final = "BackendNotFound"
 
 
@@ -37,7 +47,10 @@ class Routes(NamedTuple):
 
 
 async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
-    """Return a Cluster's routes. Raises Unavailable or ApiRejection."""
+    """Return a Cluster's routes, or the reason why the operator cannot manage routes.
+
+    A missing permission and a missing CRD are such reasons. Other failures raise Unavailable or ApiRejection.
+    """
     if not blueprint.settings.tls_routes:
         cause = "the operator has no permission for TLSRoutes, so existing routes stay but lead to no broker"
         return Routes({}, f"{cause}; set the chart value brokers.tlsRoutes")
@@ -47,12 +60,18 @@ async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
         cause = f"the API server has no TLSRoute in {GATEWAY_API_VERSION}"
         return Routes({}, f"{cause}; install the CRDs of Gateway API 1.5 or newer")
     except Denied as error:
-        return Routes({}, f"{error.message[:_MAX_REASON]}; grant the operator the permissions of its chart")
+        return Routes(
+            {}, f"{error.message[:_MAX_REASON_LENGTH]}; grant the operator the permissions of its chart"
+        )
     return Routes({key_of(route): route for route in routes})
 
 
 def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]) -> Iterator[Problem]:
-    """Yield a note if clients outside the Kubernetes cluster need no credentials."""
+    """Yield a note if clients outside the Kubernetes cluster need no credentials.
+
+    The spec is checked first. Even if it requires authentication everywhere, an existing Service may still lead to
+    brokers that have not restarted with that spec.
+    """
     names = [
         f"{listener.name} ({listener.type})"
         for listener in blueprint.listeners
@@ -91,7 +110,12 @@ def closed_listener_problems(blueprint: Blueprint) -> Iterator[Problem]:
 
 
 def exposure_problems(exposure: Exposure) -> Iterator[Problem]:
-    """Yield what the brokers and the objects that expose them wait for."""
+    """Yield the changes of listeners that are delayed so that no port is open to the wrong clients in between.
+
+    Network objects change at once, but brokers change one restart at a time (see `kubernetes.exposure`). Brokers
+    therefore drop authentication only after the network admits fewer clients. In the other direction, the network admits
+    more clients only after all brokers authenticate them.
+    """
     if exposure.too_wide:
         objects = first_names([" ".join(key) for key in exposure.too_wide])
         message = f"brokers keep their authentication until {objects} is updated or gone"
@@ -103,7 +127,12 @@ def exposure_problems(exposure: Exposure) -> Iterator[Problem]:
 
 
 def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacle: str) -> Iterator[Problem]:
-    """Yield why clients cannot connect through a gateway. The Cluster stays ready, because its brokers work."""
+    """Yield at most one reason why clients cannot connect through a gateway.
+
+    `obstacle` is `Routes.obstacle`. The first route that cannot be created or that a gateway rejects is reported. If
+    there is none, the routes that still wait for a gateway are reported together. The Cluster stays ready in each case,
+    because its brokers work.
+    """
     waiting = []
     for wanted in tls_routes(blueprint):
         name = wanted["metadata"]["name"]
@@ -112,11 +141,12 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             yield Problem(Reason.ROUTES_NOT_READY, f"TLSRoute {name} cannot be created: {obstacle}")
             return
         if route is None:
-            continue  # The route waits for a broker's restart, or its write was rejected. Both are reported.
+            # The route waits for a broker's restart, or the API server rejected it. Other problems report both cases.
+            continue
         conditions = _current_conditions(route)
         for condition in conditions:
             if _is_rejection(condition):
-                reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON]
+                reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON_LENGTH]
                 advice = "correct the listener's parentRefs and host names, or the Gateway"
                 yield Problem(
                     Reason.ROUTES_NOT_READY, f"the gateway rejects TLSRoute {name} ({reason}); {advice}"

@@ -1,8 +1,12 @@
-"""Leader election among operator processes, by a Lease.
+"""Elects the active operator among several processes, with a Kubernetes Lease.
 
-The Lease only avoids duplicate work, because two controllers can safely run at once (invariant 2). A waiting process judges
-the holder by whether the Lease *changes*, on its own monotonic clock, and never reads the timestamps. A holder that finds
-another identity in the Lease stops. While the API server is unavailable, the holder continues.
+The active process writes its identity into the Lease and renews it every `RENEW_INTERVAL_S`. The others read the Lease
+every second, and take it over when it has not changed for `DURATION_S`. They measure that time on their own monotonic
+clocks and ignore the timestamps in the Lease, so the nodes' clocks need not agree.
+
+The lock only avoids duplicate work. Two operators can safely run at once (invariant 2 of the design), so the holder need
+not give up when it cannot renew. It continues while the API server is unavailable, and stops only when it finds another
+identity in the Lease.
 """
 
 from __future__ import annotations
@@ -21,11 +25,12 @@ from strandline_operator.kubernetes.client import KubernetesClient
 logger = logging.getLogger(__name__)
 
 LEASE_NAME: Final = "strandline-operator"
-# Shorter than a broker's Lease (10 s), so that a standby has started its controllers when a broker that failed together
-# with the active operator counts as down.
+# One node failure can stop both the active operator and a broker. This duration is shorter than that of a broker's Lease
+# (10 s), so that a standby has taken over by the time the broker's partitions need new leaders.
 DURATION_S: Final = 8.0
 RENEW_INTERVAL_S: Final = 2.0
-# Upper limit for the duration that a holder announces. Earlier versions announce 15 s and renew every 5 s.
+# A waiter honours the duration that the holder has written into the Lease, up to this limit. The limit suits earlier
+# versions of the operator, which write 15 s and renew every 5 s.
 _MAX_DURATION_S: Final = 15.0
 _POLL_INTERVAL_S: Final = 1.0
 
@@ -66,7 +71,8 @@ class OperatorLock:
         self._namespace = namespace
         self._identity = identity
         self._monotonic = monotonic
-        # Whether this process holds the Lease or has seen another holder, which shows that it could take over.
+        # Whether this process has acquired the Lease or has seen another holder. Either shows that it can reach the
+        # Lease and could take over, so the readiness probe reports this value.
         self.joined = False
 
     async def acquire(self) -> None:
@@ -126,6 +132,10 @@ class OperatorLock:
         return await self._write(lease, holder=self._identity)
 
     async def _write(self, lease: Object, *, holder: str) -> bool:
+        """Set the holder and the renewal time. Return False if the Lease was changed or deleted since it was read.
+
+        An empty `holder` releases the Lease.
+        """
         version = lease["metadata"]["resourceVersion"]
         patch = {"metadata": {"resourceVersion": version}, "spec": self._spec(holder)}
         try:

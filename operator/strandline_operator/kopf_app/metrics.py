@@ -1,7 +1,14 @@
-"""The operator's Prometheus metrics. The alerts in the chart's `files/alerts.yaml` use them.
+"""Defines the operator's Prometheus metrics, which the alerts in the chart's `files/alerts.yaml` use.
 
-There are two sorts. The loops record their durations and errors after each pass. Everything that describes an object, such
-as its conditions or its lag, is read from the controllers' caches at every scrape, so it disappears with the object.
+The process has one `OperatorMetrics`, and `http` serves its registry. Values get there in two ways:
+
+- Durations and errors are *recorded*. Each Cluster has two loops, and each loop calls `record_pass` after every *pass*,
+  which is one reconciliation.
+- Everything that describes an object, such as its conditions or its lag, is *read at every scrape* from the caches of
+  the controllers. Methods such as `track_users` register those sources. Such a series disappears with its object, so a
+  deleted Topic cannot keep an alert firing.
+
+In Prometheus' terms, a *family* is one metric with all its series, and a *collector* produces families at each scrape.
 """
 
 from __future__ import annotations
@@ -22,10 +29,11 @@ from strandline_operator.kopf_app.retention_metrics import RetentionCollector
 # Prometheus reserves `namespace` for the scraped pod, and `cluster` usually names the Kubernetes cluster.
 _CLUSTER_LABELS: Final = ("cluster_namespace", "cluster_name")
 _LOOP_LABELS: Final = (*_CLUSTER_LABELS, "loop")
-# Elections, topics and statuses.
+# The two values of the label `loop`. The controller handles elections, topics and statuses.
 CONTROLLER_LOOP: Final = "controller"
-# The StatefulSet, Services and other Kubernetes objects, and rolling restarts.
+# The resource loop handles the StatefulSet, Services and other Kubernetes objects, and rolling restarts.
 RESOURCE_LOOP: Final = "resources"
+# The upper bounds of the histogram buckets for the duration of a pass.
 _BUCKETS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
 
@@ -34,7 +42,7 @@ _ClusterKey = tuple[str, str]
 
 
 class Observed(NamedTuple):
-    """An object with a status."""
+    """One of Strandline's objects as a controller last saw it, reduced to what the metrics need."""
 
     kind: str
     meta: ObjectMeta
@@ -51,6 +59,7 @@ class _StatusGauge(NamedTuple):
     name: str
     """The metric's name after `strandline_operator_`."""
     field: str
+    """The field of the status that has the value."""
     text: str
     """The metric's help text."""
     convert: Callable[[Any], float] = float
@@ -128,7 +137,10 @@ class _ObjectCollector(Collector):
             yield _status_family(gauge, self._read_tables())
 
     def _tenant_family(self, field: str, name: str, text: str) -> GaugeMetricFamily:
-        """Return a series for each entry of `field` in each tenant's status."""
+        """Return the metric `name`, with the help text `text` and a series for each tenant and resource.
+
+        `field` selects the mapping in a tenant's status that has the amount of each resource, such as its partitions.
+        """
         family = GaugeMetricFamily(name, text, labels=(*_CLUSTER_LABELS, "tenant", "resource"))
         for cluster, controller in list(self._controllers.items()):
             for tenant in controller.tenant_statuses:
@@ -137,6 +149,7 @@ class _ObjectCollector(Collector):
         return family
 
     def _all_objects(self) -> ObservedByCluster:
+        """Return every object that has conditions, from the Clusters' controllers and from the other tracked sources."""
         managed = [(cluster, self._objects_of(cluster)) for cluster in self._controllers]
         return [*managed, *self._read_orphans(), *self._read_mirrors(), *self._read_tables()]
 
@@ -157,7 +170,11 @@ class _ObjectCollector(Collector):
 
 
 def _condition_family(objects_by_cluster: ObservedByCluster) -> GaugeMetricFamily:
-    """Return one series for each condition. There are no series for the statuses that a condition does not have."""
+    """Return a series with the value 1 for each condition of each object.
+
+    The condition's status is a label. A Topic that is ready thus has a series with status="True", and no series at all
+    with status="False".
+    """
     family = GaugeMetricFamily(
         "strandline_operator_condition",
         "1 for each condition of each Cluster, Topic, User, Rebalance, Mirror and Table, with its status and reason.",
@@ -169,7 +186,8 @@ def _condition_family(objects_by_cluster: ObservedByCluster) -> GaugeMetricFamil
         for kind, meta, status in objects:
             identity = (kind, meta.namespace or cluster_namespace, meta.name)
             if identity in reported:
-                continue  # An orphan that a controller has just adopted is listed twice.
+                # An object whose Cluster has just appeared is listed both as an orphan and by the Cluster's controller.
+                continue
             reported.add(identity)
             for condition in status.get("conditions") or ():
                 values = [str(condition.get(key, "")) for key in ("type", "status", "reason")]

@@ -1,6 +1,14 @@
-"""Runs the copier of each Mirror (see `workers`).
+"""Runs a copier pod for each Mirror.
 
-A second copier on a lost node is safe, because brokers reject its appends. Deleting a Mirror leaves its topics as they are.
+A Mirror asks for topics of another Kafka cluster, the *source*, to be copied into a Strandline Cluster, the *target*.
+The pod that does so is the *copier*. `WorkerController` in `workers` manages the pod and the Mirror's status. This
+module supplies what is specific to Mirrors: the check of the spec, and the pod's arguments.
+
+The copier reaches its Cluster with the client settings in the Secret that `spec.target` names. Without that field, it
+uses a listener of the Cluster that needs neither TLS nor credentials.
+
+If a node is lost, an old copier may still run while its replacement starts. That is safe, because brokers reject the
+appends of a second copier. Deleting a Mirror leaves its topics as they are.
 """
 
 from __future__ import annotations
@@ -20,7 +28,7 @@ class Mirrors(WorkerController):
     worker = COPIER
 
     def spec_problem(self, resource: Resource, cluster: Cluster, namespace: str) -> Problem | None:
-        """Require a source, and a way to reach the Cluster."""
+        """Return a problem if the Mirror names no source, or if its copier has no way to reach the Cluster."""
         if not resource.spec.get("source"):
             message = (
                 "spec.source is missing; set source.secretName to a Secret with the key client.properties"

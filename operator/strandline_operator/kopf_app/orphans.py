@@ -1,11 +1,16 @@
 """Reconciles Topics and Users whose Cluster does not exist or does not allow their namespace.
 
-No Cluster's controller watches these *orphans*, but they still need three things:
+Each Topic and User names its Cluster in `spec.clusterRef`, and is normally reconciled by that Cluster's controller. If
+there is no such Cluster, or the Cluster does not serve the object's namespace, no controller watches the object. Such an
+*orphan* still needs attention:
 
-- A deleted Topic must not keep its finalizer forever. The controller's `decide` runs over a world without a Cluster, and
-  releases the Topic with an Event.
+- A deleted Topic must not keep its finalizer forever, or it would also block the deletion of its namespace.
 - A deleted User must lose its credentials and ACLs.
-- Every other orphan gets a condition that says why it is rejected.
+- Every other orphan needs a condition that says why it has no effect. Such an object is called *rejected* here.
+
+`Application` calls `Orphans.enqueue` whenever an object may be an orphan. That is only a suspicion, so each
+reconciliation first reads the Cluster. An object in its Cluster's own namespace is *local*, and is an orphan only if the
+Cluster is missing. Any other object is *foreign*, and also depends on the namespaces that the Cluster allows.
 """
 
 from __future__ import annotations
@@ -53,11 +58,16 @@ logger = logging.getLogger(__name__)
 ClusterKey = tuple[str, str]
 RECHECK_S = 60.0
 """Rejected objects are listed again at this interval, so that a deleted one leaves the metrics."""
+# The reasons in a condition that mark an object as rejected.
 _REJECTIONS = (Reason.CLUSTER_NOT_FOUND, Reason.NAMESPACE_NOT_ALLOWED, Reason.TENANCY_SUSPENDED)
 
 
 def _cluster_of(key: Key) -> ClusterKey:
-    """Return the Cluster of a key. A key has only one namespace, so its `task` holds the Cluster's namespace."""
+    """Return the namespace and name of the Cluster that a key refers to.
+
+    A work queue's `Key` has only one field for a namespace, and that holds the namespace of the Topics and Users.
+    `Orphans.enqueue` therefore puts the Cluster's namespace into the field `task`.
+    """
     return key.task, key.name
 
 
@@ -89,9 +99,10 @@ async def _read_topics(store: ClusterStore, cluster_name: str) -> list[Topic]:
 
 
 class Orphans:
-    """A controller with one key for each namespace and each Cluster that its objects refer to.
+    """The controller of all orphans. `run` needs a task.
 
-    `key.namespace` is the namespace of the objects, and `_cluster_of(key)` is the Cluster.
+    Orphans are reconciled in groups. One key of the work queue stands for all Topics and Users in `key.namespace` that
+    refer to the Cluster `_cluster_of(key)`.
     """
 
     def __init__(
@@ -105,10 +116,11 @@ class Orphans:
         self._open_store = open_store
         self._events = events
         self._queue = WorkQueue(time.monotonic, rng)
+        # The rejected objects of each key that has any. They are kept only for the metrics.
         self._rejected: dict[Key, list[Observed]] = {}
 
     def rejected(self) -> ObservedByCluster:
-        """Return the objects that no Cluster's controller watches."""
+        """Return the rejected objects for the metrics, which cannot get them from any Cluster's controller."""
         return [(_cluster_of(key), objects) for key, objects in self._rejected.items()]
 
     def enqueue(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
@@ -154,6 +166,8 @@ class Orphans:
             return True  # The Cluster's controller reconciles them.
         store = self._open_store(namespace)
         topics = await _read_topics(store, cluster_name)
+        # The controller's own decision logic handles a missing Cluster. Given only the Topics, it returns the patches
+        # that release the finalizers of deleted Topics and set the conditions of the others.
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
         message = f"there is no Cluster {cluster_name} in this namespace; create it, or recreate this User"
         problem = Problem(Reason.CLUSTER_NOT_FOUND, message)
@@ -179,7 +193,8 @@ class Orphans:
         if cluster_object is None:
             are_revoked = await self._revoke_deleted_users(namespace, reference)
         else:
-            are_revoked = True  # That is not this controller's job while the Cluster exists.
+            # The Cluster's own controller revokes deleted Users.
+            are_revoked = True
             state_object = await self._client.get(
                 CLUSTER_STATE, cluster_namespace, cluster_state_name(cluster_name)
             )
@@ -187,6 +202,8 @@ class Orphans:
             state = ClusterState.from_object(state_object) if state_object is not None else None
             tenant = recorded_tenants(state).get(namespace)
 
+        # A Cluster can select its tenants by the labels of their namespaces. The labels are needed only if this
+        # namespace is not recorded as a tenant already.
         labels = None
         if tenant is None and uses_selectors(cluster):
             labels = await self._labels_of(namespace)
@@ -194,6 +211,7 @@ class Orphans:
         are_reported = await reject_outsiders(
             self._open_store(namespace), namespace, reference, cluster, state, now_ms, labels
         )
+        # The Cluster's controller watches the namespace of a tenant that has its prefix, and reports those objects.
         if tenant is not None and tenant.prefix:
             self._rejected.pop(key, None)
         else:
@@ -201,7 +219,10 @@ class Orphans:
         return are_revoked and are_reported
 
     async def _labels_of(self, namespace: str) -> Labels | None:
-        """Return a Namespace's labels, or None if they are unknown. The operator may list Namespaces, but not get one."""
+        """Return a Namespace's labels, or None if they are unknown.
+
+        The operator may list Namespaces but not get one, so this is a list that selects a single name.
+        """
         try:
             matches, _ = await self._client.list(NAMESPACE, None, fields={"metadata.name": namespace})
         except (ApiRejection, Denied):
@@ -211,7 +232,10 @@ class Orphans:
         return matches[0]["metadata"].get("labels") or {}
 
     async def _revoke_deleted_users(self, namespace: str, cluster: ClusterKey) -> bool:
-        """Revoke the deleted Users of a namespace, because brokers may outlive their Cluster. Return whether it is done."""
+        """Remove the credentials and ACLs of a namespace's deleted Users. Return False if a retry is needed.
+
+        This matters although the Cluster is missing, because its brokers may still be running.
+        """
         cluster_namespace, cluster_name = cluster
         cache = ClusterCache(cluster_name)
         users, _ = await self._open_store(namespace).list(USER)
@@ -219,6 +243,7 @@ class Orphans:
         # `declared_users` expects the Cluster's own namespace under the empty name.
         view_name = "" if namespace == cluster_namespace else namespace
         enforcement = Enforcement(self._open_store(cluster_namespace), cluster_name)
+        # Only this namespace was listed, so the Users of other namespaces must not be taken for deleted.
         declared = declared_users({view_name: cache}, cluster_namespace, all_namespaces=False)
         await enforcement.run(declared, revoke_only=True)
         return not enforcement.needs_retry

@@ -1,7 +1,12 @@
 """Explains why a Cluster's Kubernetes objects or pods do not match its spec.
 
-These functions make no requests. `ResourceLoop` passes in what it has observed, and reports the resulting problems in the
-Cluster's status.
+`ResourceLoop` passes in what it has observed, and reports the resulting problems in the Cluster's status. These
+functions make no requests. A `Problem` has a reason, a message that tells the user what to do, and an *effect* on the
+Cluster's conditions. For example, a problem can make the Cluster unready, or *stall* it, which tells the user that
+waiting will not help. Some problems stall the Cluster only after a deadline (`stalls_at_ms`).
+
+A scale-down takes a broker through two stages, which are reported differently. A *leaving* broker still runs while its
+partitions move away. Once it is empty and marked for removal it counts as *removed*, and only then may its pod end.
 """
 
 from __future__ import annotations
@@ -24,8 +29,8 @@ from strandline_operator.kubernetes.pod_progress import long_init_container, sil
 from strandline_operator.kubernetes.pods import broker_id_of, waiting_reason
 from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
-# The length limit for a pod's reason in the status.
-_MAX_REASON = 300
+# The length to which a text from Kubernetes or from the spec is cut in the status.
+_MAX_REASON_LENGTH = 300
 # A pod that still exists this long after its grace period is on a node that does not respond.
 _OVERDUE_MS: Final = 30_000
 # The number of `spec.pod` fields that a condition names.
@@ -33,7 +38,11 @@ _MAX_FIELDS: Final = 12
 
 
 def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
-    """Yield the parts of the spec that cannot be applied, and foreign objects with conflicting names."""
+    """Yield the problems whose cause the operator cannot remove by itself.
+
+    These are a rack label that the installation does not allow, invalid broker settings, and the `blocked` objects,
+    whose names are already taken by objects that this Cluster does not own.
+    """
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (
@@ -60,7 +69,11 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
 
 
 def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Problem]:
-    """Yield the fields of `spec.pod` that are rejected or ignored."""
+    """Yield the fields of `spec.pod` that are rejected or ignored.
+
+    A rejected field keeps the whole pod template from being applied. `serving` says whether the Cluster already has
+    brokers, which then continue with their former template.
+    """
     if template.rejected:
         consequence = "The brokers keep their current spec" if serving else "No broker starts"
         effect = Effect.NEEDS_ACTION if serving else Effect.BLOCKED
@@ -74,7 +87,7 @@ def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Pr
 
 
 def _list_fields(fields: Sequence[str]) -> str:
-    text = "; ".join(field[:_MAX_REASON] for field in fields[:_MAX_FIELDS])
+    text = "; ".join(field[:_MAX_REASON_LENGTH] for field in fields[:_MAX_FIELDS])
     if len(fields) > _MAX_FIELDS:
         text += f"; and {len(fields) - _MAX_FIELDS} more"
     return text
@@ -90,11 +103,15 @@ def removed_broker_ids(state: ClusterState | None) -> list[int]:
 def removals(
     blueprint: Blueprint, state: ClusterState | None, pods: Collection[Object], *, now_ms: int
 ) -> Iterator[Problem]:
-    """Yield the removed brokers whose pods still exist."""
+    """Yield the progress of a scale-down while pods of removed brokers still exist.
+
+    A pod that is overdue gets a problem of its own, because its node does not respond and a user must intervene.
+    """
     lingering_ids = set(removed_broker_ids(state)).intersection(map(broker_id_of, pods))
     if not lingering_ids:
         return
     for pod in pods:
+        # A pod's deletionTimestamp is the time at which its grace period ends, not the time of the request.
         deadline = pod["metadata"].get("deletionTimestamp")
         if broker_id_of(pod) not in lingering_ids or not deadline:
             continue
@@ -122,9 +139,16 @@ def pod_problems(
     holds_lease: Callable[[int], bool] = lambda _: True,
     now_ms: int = 0,
 ) -> Iterator[Problem]:
-    """Yield why brokers are not running. `warnings` are the newest Events by pod, including pods that do not exist.
+    """Yield at most one problem for each broker pod that is not running.
 
-    A leaving broker neither makes the Cluster unready nor stalls it, and a broker that is being removed is not reported.
+    `warnings` has the message of the newest warning Event by pod name, also for pods that could not be created.
+    `holds_lease` tells whether a broker holds its Lease. The effect depends on the broker:
+
+    - A removed broker is expected to stop, so its pod's status is not examined.
+    - A leaving broker is reported, but neither makes the Cluster unready nor stalls it.
+    - Any other broker with a known failure makes the Cluster unready, and stalls it after a deadline. There is no
+      deadline while the rolling update has yet to replace the pod, because the new pod may work.
+    - A broker without a known failure is reported only after that deadline, as a degradation.
     """
     leaving = state.leaving if state is not None else {}
     problems = {name: _not_running(name, warning) for name, warning in warnings.items()}
@@ -156,7 +180,7 @@ def pod_problems(
 def _not_running(
     pod_name: str, reason: str, effect: Effect = Effect.WAITING, stalls_at_ms: float | None = None
 ) -> Problem:
-    message = f"pod {pod_name} is not running: {reason[:_MAX_REASON]}"
+    message = f"pod {pod_name} is not running: {reason[:_MAX_REASON_LENGTH]}"
     _, _, ordinal = pod_name.rpartition("-")
     broker = int(ordinal) if ordinal.isdecimal() else None
     return Problem(Reason.PODS_NOT_RUNNING, message, effect, broker=broker, stalls_at_ms=stalls_at_ms)
@@ -181,7 +205,7 @@ def image_problems(blueprint: Blueprint) -> Iterator[Problem]:
 
 
 def deleted_secrets(names: Sequence[str]) -> Problem:
-    """Return the problem for missing Secrets that the brokers' pods mount."""
+    """Return the problem for Secrets that no longer exist although the brokers' pod template mounts them."""
     message = (
         f"there is no Secret {', '.join(names)} any more: running brokers keep its content, but a new pod cannot "
         "start; create the Secret again, or name another one in the spec"
@@ -190,7 +214,10 @@ def deleted_secrets(names: Sequence[str]) -> Problem:
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:
-    """Return the problem for missing Secrets. `serving` brokers keep their current spec until the Secrets exist."""
+    """Return the problem for Secrets that the spec's listeners need and that do not exist yet.
+
+    `serving` says whether the Cluster already has brokers. They keep their current spec until the Secrets exist.
+    """
     listener_by_secret = {
         name: f"listener {listener.name}" for listener in blueprint.listeners for name in listener.secrets
     }

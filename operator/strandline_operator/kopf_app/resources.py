@@ -1,11 +1,26 @@
-"""Reconciles one Cluster's Kubernetes objects: it observes them, plans, and writes the differences.
+"""Keeps the Kubernetes objects of one Cluster in line with its spec: the StatefulSet, Services, ConfigMaps and so on.
 
-A *pass* is one reconciliation. Its *blueprint* is the Cluster's spec together with the operator's settings and the number
-of brokers that must run now. `observed` holds the objects that the pass has read, and each write of the pass updates it.
+Each Cluster has two loops. The *controller* manages Kafka's state, such as partition leaders, and writes the Cluster's
+status. The `ResourceLoop` in this module manages the objects that make brokers run. It reads the controller's cached
+view of the cluster, and hands whatever it cannot do to the controller as problems for the status.
 
-The loop is level-triggered. It runs when the Cluster or a pod changes, and every 30 s. A pass may be interrupted at any
-point, and the next pass continues. Anything that a pass cannot do is reported in the Cluster's status, in the words of
-`resource_problems`.
+A *pass* is one reconciliation. It runs when the Cluster or a pod changes, and at least every `RESYNC_S`. Each pass
+starts from what the API server has, so a pass may be interrupted at any point and the next one continues. Two values go
+through all its steps:
+
+- The *blueprint* is the Cluster's spec together with the operator's settings and the number of brokers that must run
+  now.
+- `observed` holds the existing objects by kind and name. Each write updates it, so later steps see the result.
+
+Every pass first reads the objects and renews certificates. It then continues in one of three ways:
+
+    method          when                                   what it does
+    _paused_pass    the Cluster has the pause annotation   only what brokers need in order to run
+    _restore_pass   the Cluster waits for a restore        runs the restore pod instead of brokers
+    _normal_pass    otherwise                              applies the spec, expands volumes, restarts outdated brokers
+
+If the API server *rejects* a step, for example because of a resource quota, the pass reports that and continues with the
+next step (`_attempt`). If the API server is unavailable, the pass ends and is retried with a backoff.
 """
 
 from __future__ import annotations
@@ -115,6 +130,7 @@ LISTED_KINDS: Final = (
     "NetworkPolicy",
     "StatefulSet",
 )
+# The longest time between two passes. Most kinds are not watched, so this is also when a manual change is undone.
 RESYNC_S: Final = 30.0
 # The poll interval for changes that no watch reports, such as a load balancer's address.
 _FAST_POLL_S: Final = 1.0
@@ -122,11 +138,12 @@ _FAST_POLL_S: Final = 1.0
 _SLOW_POLL_S: Final = 5.0
 # The minimum delay before a rejected request is retried, regardless of changes.
 _MIN_REJECTION_DELAY_S: Final = 1.0
-# The number of brokers that fail to start whose Events are read.
+# A pass reads the Events of at most this many pods that do not start, because each pod costs a request.
 _MAX_EXPLAINED_PODS: Final = 3
 # No object has this resourceVersion, so an apply with it creates a missing object but changes no existing one.
 NO_VERSION: Final = "1"
-# Without these a new pod does not start, lacks permissions, or uses an object of another owner.
+# If an object of these kinds cannot be applied, the StatefulSet stays unchanged. A new pod would otherwise fail to
+# start, lack permissions, or use an object of another owner.
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
 _PAUSED: Final = Problem(
     Reason.PAUSED,
@@ -150,11 +167,11 @@ class _Obstacles:
     missing_secrets: Sequence[str]
     """The names of the listeners' Secrets that do not exist."""
     deleted_secrets: Sequence[str]
-    """Those of them that the StatefulSet's template mounts already."""
+    """The missing Secrets that the StatefulSet's template already mounts, so that a restarted pod could not start."""
     exposure: Exposure
     """Tells which objects must admit fewer clients before the brokers' configuration changes."""
     unapplied: str
-    """The name of the first thing that new pods need and that could not be applied."""
+    """What new pods need but could not be applied: the kind and name of the first such object, or `spec.pod`."""
     routes: str
     """Why the TLSRoutes cannot be applied."""
 
@@ -191,9 +208,13 @@ class ResourceLoop:
         serves_deleted: bool = False,
         on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
     ) -> None:
-        """`on_pass` is called after every pass with its duration in seconds and whether it failed.
+        """Prepare the loop. Besides `run`, the caller must run `pods.run`, which watches the Cluster's pods.
 
-        With `serves_deleted`, the loop also creates the objects of a deleted Cluster, which needs its brokers to flush.
+        `notify` posts an Event. `turns` is shared by all Clusters, and limits how many of them restart brokers at once.
+        `on_pass` is called after every pass with its duration in seconds and whether it failed.
+
+        The loop normally leaves a deleted Cluster alone. With `serves_deleted` it creates that Cluster's objects again,
+        so that the brokers can upload their newest records before the deletion finishes.
         """
         self._serves_deleted = serves_deleted
         self._on_pass = on_pass
@@ -204,6 +225,8 @@ class ResourceLoop:
         self._settings = settings
         self._notify = notify
         self._rng = rng
+        # Set to request a pass: by `_on_change`, by the pod watcher, and after a conflict over the StatefulSet. `run`
+        # clears it before each pass and waits for it afterwards, so a change during a pass causes another pass.
         self._wake = asyncio.Event()
         # Whether the loop has tried to create the inter-broker Secret.
         self._token_tried = False
@@ -213,6 +236,7 @@ class ResourceLoop:
         self._namespace_terminating = False
         # The requests that the API server rejected in this pass.
         self._rejected: list[Problem] = []
+        # The results of this pass's certificate checks, which `_report_status` adds to the status.
         self._issuance = Issuance()
         self._expiring_cas: list[Problem] = []
         turns = turns if turns is not None else Turns(settings.clusters_at_once, settings.namespace)
@@ -247,6 +271,7 @@ class ResourceLoop:
             self._rolling.close()
 
     def _on_change(self, change: Change) -> None:
+        """Request a pass if a change in the controller's view can affect the Kubernetes objects."""
         if change.kind == CLUSTER and _changes_spec(change):
             self._wake.set()
             # Otherwise the status would report a spec as applied that no pass has seen.
@@ -254,10 +279,15 @@ class ResourceLoop:
         if isinstance(change.new, ClusterState) and change.substantial:
             self._wake.set()  # A broker may have to be removed or restored.
         if isinstance(change.new, BrokerLease) and change.new.frozen is not None and change.substantial:
-            self._wake.set()  # The view of a frozen broker may name other brokers that must be started.
+            # A broker freezes its view when etcd was restored from a backup. That view may name brokers which the
+            # restored StatefulSet lacks, and which must be started for the recovery.
+            self._wake.set()
 
     async def _try_pass(self, backoff: Backoff) -> float:
-        """Run one pass, and return the delay until the next."""
+        """Run one pass, log a failure, and return the seconds until the next pass is due.
+
+        The delay grows after each failed pass. After a successful pass, it is shortened if a certificate is due earlier.
+        """
         clock = asyncio.get_running_loop().time
         started_at = clock()
         delay_s = 0.0
@@ -304,7 +334,9 @@ class ResourceLoop:
         observed = await self._observe(cluster.uid)
         state = await self._read_state()
         if state is None:
-            return RESYNC_S  # The controller would mistake new claims for those of a lost cluster.
+            # The controller has yet to create the ClusterState. If brokers got their volume claims first, it would find
+            # volumes without a state and conclude that the state of an existing cluster was lost.
+            return RESYNC_S
         pods, leases = self.pods.pods.values(), self._controller.view.leases
         blueprint = blueprint_of(cluster, self._namespace, self._settings, observed, pods, state, leases)
         await self._issue_certificates(blueprint, observed)
@@ -314,6 +346,7 @@ class ResourceLoop:
         if blueprint.has_users:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
+        # While brokers write their state back after a restore of etcd, they must run whatever the ClusterState says.
         awaits_restore = state.restoring and not blueprint.writes_back
         if awaits_restore or authorization_problems(blueprint, observed, state):
             return await self._restore_pass(blueprint, observed, state)
@@ -325,14 +358,17 @@ class ResourceLoop:
         """Apply the spec, update pods and volumes, and report the result. Return the seconds until the next pass."""
         template = merged_template(blueprint)
         obstacles = await self._apply_spec(blueprint, template, observed)
+        # The number of brokers is normally applied with the rest of the StatefulSet, which may not have happened.
         if obstacles.keep_stateful_set_unchanged or self._rejected:
             await self._follow_suspension(blueprint, observed, state)
         all_placed = await self._attempt(
-            "the placement annotation of a pod", self._place(blueprint, observed), default=True
+            "the placement annotation of a pod", self._annotate_placements(blueprint, observed), default=True
         )
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         removals_done = await self._attempt(
-            "a read of the removed brokers' pods", self._report_present(stateful_set, state), default=False
+            "a read of the removed brokers' pods",
+            self._report_present_brokers(stateful_set, state),
+            default=False,
         )
         claims = await self._attempt(
             "a read of the claims", read_claims(self._client, blueprint), default=None
@@ -342,6 +378,7 @@ class ResourceLoop:
         expansion = grow_volumes(self._client, blueprint, own_claims, self._notify)
         expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
         is_stopping = blueprint.cluster.suspended or not blueprint.replicas
+        # Brokers that are about to stop need no rolling update, and None tells `RollingUpdate.step` so.
         running_set = None if is_stopping else stateful_set
         wait_until = _restart_condition(obstacles, claims)
         restart = self._rolling.step(running_set, self.pods.pods.values(), wait_until=wait_until)
@@ -376,6 +413,7 @@ class ResourceLoop:
         )
         self._report_status(blueprint, observed, (*problems, *self._rejected))
 
+        # No watch reports most of what the pass may be waiting for, so the next pass comes sooner in those cases.
         if obstacles.may_clear_soon or not (all_placed and rollout.done and removals_done):
             return _FAST_POLL_S
         awaits_pods = len(pods) < blueprint.replicas or any(map(never_ran, pods))
@@ -401,8 +439,10 @@ class ResourceLoop:
         absent_secrets = await self._missing_secrets(blueprint)
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         mounted = set() if stateful_set is None else mounted_secrets(stateful_set["spec"]["template"])
-        hold = bool(absent_secrets or exposure.too_wide or template.rejected)
-        unapplied = await self._execute_all(steps, observed, hold=hold)
+        # A new template must wait if its pods could not start, or would drop authentication on a port that is still
+        # open to too many clients.
+        skip_stateful_set = bool(absent_secrets or exposure.too_wide or template.rejected)
+        unapplied = await self._execute_all(steps, observed, skip_stateful_set=skip_stateful_set)
         return _Obstacles(
             conflicts=conflicts,
             missing_secrets=absent_secrets,
@@ -413,7 +453,11 @@ class ResourceLoop:
         )
 
     async def _issue_certificates(self, blueprint: Blueprint, observed: dict[Key, Object]) -> None:
-        """Issue and renew certificates. Every kind of pass does this, before a new broker or address needs them."""
+        """Issue and renew certificates, check for expiring CAs, and keep both results for `_report_status`.
+
+        Every kind of pass does this first, because a new broker or address needs its certificate, and because a
+        certificate must not expire while the Cluster is paused.
+        """
         services = _services_by_name(observed)
         hosts = hosts_to_certify(blueprint, services)
         issuing = issue_certificates(self._client, blueprint, hosts, self._notify, datetime.now(UTC))
@@ -423,10 +467,14 @@ class ResourceLoop:
     async def _paused_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
     ) -> float:
-        """Do only what brokers need in order to run. Return the seconds until the next pass."""
+        """Reconcile a paused Cluster, and return the seconds until the next pass.
+
+        A pause lets a user change the objects by hand, so the spec is not applied. The pass only follows a suspension
+        and gives new pods their placement.
+        """
         await self._follow_suspension(blueprint, observed, state)
         placed = await self._attempt(
-            "the placement annotation of a pod", self._place(blueprint, observed), default=True
+            "the placement annotation of a pod", self._annotate_placements(blueprint, observed), default=True
         )
         paused = _PAUSED_IN_RECOVERY if blueprint.writes_back else _PAUSED
         self._report_status(blueprint, observed, (paused, *self._rejected))
@@ -452,7 +500,7 @@ class ResourceLoop:
         # Brokers still run if only their ClusterState was deleted.
         exposure = expose(blueprint, desired, observed, self.pods.pods.values())
         steps = plan_exposure(blueprint, exposure, observed)
-        await self._execute_all(steps, observed, hold=False)
+        await self._execute_all(steps, observed, skip_stateful_set=False)
         problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
         if with_pod:
             problems += await restore_pod_problems(self._client, blueprint, self._newest_warning)
@@ -462,7 +510,11 @@ class ResourceLoop:
     async def _follow_suspension(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
     ) -> None:
-        """Stop or wake the brokers although the StatefulSet must keep its template. The controller relies on this."""
+        """Scale the StatefulSet to zero or back for a suspension, and change nothing else in it.
+
+        A suspended Cluster keeps its data but runs no brokers. The controller relies on this loop to stop and wake them,
+        even while a pause or an obstacle keeps the rest of the StatefulSet from being applied.
+        """
         key = ("StatefulSet", blueprint.set_name)
         stateful_set = observed.get(key)
         if stateful_set is None or not suspension_of(state).brokers:
@@ -480,7 +532,11 @@ class ResourceLoop:
         observed[key] = {**stored, "kind": "StatefulSet"}
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
-        """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
+        """Await one step of a pass and return its result, or `default` if the API server rejects or denies a request.
+
+        The rejection is added to `_rejected`, so it appears in the status and the pass counts as failed, but later steps
+        still run. `what` names the step in that message. Other errors propagate and end the pass.
+        """
         try:
             return await work
         except (ApiRejection, Denied) as error:
@@ -490,15 +546,19 @@ class ResourceLoop:
             self._rejected.append(rejection(what, text, ready=bool(self.pods.pods)))
             return default
 
-    async def _execute_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
-        """Execute a plan. Return the first object that pods need and that could not be applied, or an empty string.
+    async def _execute_all(
+        self, steps: Sequence[Step], observed: dict[Key, Object], *, skip_stateful_set: bool
+    ) -> str:
+        """Execute the steps in order, and continue after a rejected one.
 
-        The StatefulSet stays unchanged if there is such an object, and with `hold`.
+        Returns the kind and name of the first object that pods need and that could not be applied, or an empty string.
+        After such an object, steps for a StatefulSet are skipped. With `skip_stateful_set`, they are skipped in any
+        case.
         """
         unapplied = ""
         for step in steps:
             kind, name = key_of(step.object) if isinstance(step, Apply) else (step.kind, step.name)
-            if (hold or unapplied) and kind == "StatefulSet":
+            if (skip_stateful_set or unapplied) and kind == "StatefulSet":
                 continue
             rejections_before = len(self._rejected)
             await self._attempt(f"{kind} {name}", self._execute(step, observed), default=None)
@@ -537,7 +597,10 @@ class ResourceLoop:
         return warnings
 
     async def _newest_warning(self, kind: str, name: str, *, since: str, naming: str = "") -> str:
-        """Return the message of an object's newest warning Event that contains `naming`, or an empty string."""
+        """Return the message of an object's newest warning Event, or an empty string if none can be read.
+
+        Only Events that are not older than the timestamp `since` and whose message contains `naming` are considered.
+        """
         fields = {"involvedObject.kind": kind, "involvedObject.name": name, "type": "Warning"}
         try:
             events, _ = await self._client.list("Event", self._namespace, fields=fields)
@@ -547,10 +610,14 @@ class ResourceLoop:
         return _newest_message(events, since=since, naming=naming)
 
     async def _read_state(self) -> ClusterState | None:
-        """Return the ClusterState. It is read from the store again if brokers are being removed or stopped.
+        """Return the ClusterState, or None if there is none yet. Call this after the StatefulSet has been read.
 
-        The StatefulSet was read first. An operator that restores a broker changes the StatefulSet after the ClusterState,
-        so this pass's write of a stale StatefulSet fails.
+        The cached state is good enough unless it says that brokers may be removed or stopped. Acting on an outdated copy
+        could then stop a broker that is needed again, so the state is read from the store.
+
+        Another operator process may still bring a broker back after this read. It changes the ClusterState first and the
+        StatefulSet second. This pass read them in the opposite order and writes the StatefulSet only if it is unchanged,
+        so it cannot overwrite that change.
         """
         view = self._controller.view
         is_shrinking = removed_broker_ids(view.state) or suspension_of(view.state).is_stopped
@@ -560,8 +627,11 @@ class ResourceLoop:
                 raise Unavailable("the ClusterState cannot be read")
         return view.state
 
-    async def _report_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
-        """Report the brokers that have an ordinal or a pod. Return whether no broker is being removed."""
+    async def _report_present_brokers(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
+        """Tell the controller which brokers have a pod or will get one. Return True if no broker is being removed.
+
+        The controller deletes the stored state of a removed broker only when the broker is missing from this report.
+        """
         if not removed_broker_ids(state):
             if stateful_set is not None:
                 self._controller.reports.set_present(
@@ -573,7 +643,11 @@ class ResourceLoop:
         return False
 
     async def _report_present_during_removal(self, set_name: str, state: ClusterState) -> None:
-        """Report from fresh reads, because only data newer than `state` proves that a removed broker has ended."""
+        """Report the present brokers from fresh reads, or report nothing if the reads are inconclusive.
+
+        The cached pods may be older than the removal in `state`. They could lack a pod that has started since, and the
+        controller would then delete the state of a running broker.
+        """
         stateful_set = await self._client.get("StatefulSet", self._namespace, set_name)
         pods, _ = await self._client.list("Pod", self._namespace, {LABEL_CLUSTER: self._cluster_name})
         if stateful_set is None:
@@ -588,6 +662,7 @@ class ResourceLoop:
         self._controller.reports.set_present(_present_broker_ids(stateful_set, pods))
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
+        """Return the Cluster's existing objects, by kind and name. `owner_uid` is the Cluster's UID."""
         labels = {LABEL_CLUSTER: self._cluster_name}
         # A failed TaskGroup leaves its task marked as cancelling. Python before 3.11.3 then treats a timeout in `run` as a
         # cancellation (CPython issue 102780), so this uses `gather`.
@@ -612,9 +687,13 @@ class ResourceLoop:
     async def _observe_desired(
         self, blueprint: Blueprint, desired: list[Object], observed: dict[Key, Object]
     ) -> tuple[list[Object], str]:
-        """Add the routes to `observed`, and the desired objects that lack the label, which may have another owner.
+        """Complete `observed` with the objects that `_observe` could not find, before the pass plans its writes.
 
-        Returns the desired objects that can be applied, and why routes cannot be applied, or an empty string.
+        These are the TLSRoutes, and any object that has the name of a desired object but lacks the Cluster's label. Such
+        an object may belong to another owner, and must then not be overwritten.
+
+        Returns two values: the desired objects, without the routes if the operator cannot manage routes, and the reason
+        for that, or an empty string.
         """
         routes = await read_routes(self._client, blueprint)
         observed |= routes.existing
@@ -629,9 +708,11 @@ class ResourceLoop:
         return desired, routes.obstacle
 
     async def _ensure_token(self, blueprint: Blueprint) -> None:
-        """Create the inter-broker Secret if it is missing. It is never changed or logged.
+        """Create the Secret with which brokers authenticate each other, if it is missing. It is never changed or logged.
 
-        The operator may create this Secret but not read it, so it tries at its start and while a pod may be waiting for it.
+        The operator may create this Secret but not read it, so it can only attempt the creation, which has no effect if
+        the Secret exists. It does so in its first pass, and whenever a pod is missing or unready and may be waiting for
+        the Secret.
         """
         pods = self.pods.pods.values()
         if self._token_tried and len(pods) >= blueprint.replicas and all(is_ready(pod) for pod in pods):
@@ -645,8 +726,10 @@ class ResourceLoop:
         """Create the Secret for user credentials if it is missing, because brokers may only update it."""
         secret = credentials_secret(blueprint)
         if self._credentials_exist:
-            # A deleted Secret waits for the next pass, so that the users controller can create it with its entries first.
-            with contextlib.suppress(Denied):  # An installation may deny all reads of Secrets.
+            # If the Secret has been deleted, this pass only notes that, and the next pass creates it. The users
+            # controller can thus restore the Secret with its entries before an empty one takes its place. The read is
+            # optional, because an installation may deny all reads of Secrets.
+            with contextlib.suppress(Denied):
                 stored = await self._client.metadata("Secret", self._namespace, secret["metadata"]["name"])
                 self._credentials_exist = stored is not None
             return
@@ -655,6 +738,7 @@ class ResourceLoop:
         self._credentials_exist = True
 
     async def _execute(self, step: Step, observed: dict[Key, Object]) -> None:
+        """Apply or remove one object, and record the result in `observed`."""
         match step:
             case Apply(obj, reason):
                 kind, name = key_of(obj)
@@ -693,8 +777,12 @@ class ResourceLoop:
         if notice is not None:
             self._notify(notice)
 
-    async def _place(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
-        """Annotate each pod with its rack and external addresses. Return whether all of them are known."""
+    async def _annotate_placements(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
+        """Write each scheduled pod's *placement*, which is its rack and its external addresses, to an annotation.
+
+        The broker reads the annotation (see `kubernetes.addresses`). Returns False if some placement is still
+        incomplete, for example because a load balancer has no address yet.
+        """
         services = _services_by_name(observed)
         nodes: dict[str, Object | None] = {}
         complete = True
@@ -728,6 +816,7 @@ class ResourceLoop:
     def _report_status(
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
     ) -> None:
+        """Hand the pass's `problems`, the problems that every kind of pass reports, and the addresses to the controller."""
         services = _services_by_name(observed)
         problems = (
             *self._issuance.problems,
@@ -764,11 +853,16 @@ def _is_safe_for_former_pods(step: Step, observed: Mapping[Key, Object]) -> bool
 def _has_all_addresses(blueprint: Blueprint, placement_json: str) -> bool:
     """Return whether a pod's placement has a host for every external listener."""
     external_listener_count = sum(listener.external for listener in blueprint.listeners)
+    # The placement has one "host" key for each listener whose address is known.
     return placement_json.count('"host"') >= external_listener_count
 
 
 def _restart_condition(obstacles: _Obstacles, claims: Sequence[Object] | None) -> str:
-    """Return what must hold before a broker is restarted, or an empty string. `claims` is None if they are unknown."""
+    """Return what a rolling update must wait for, or an empty string if brokers may be restarted.
+
+    The text completes the sentence "brokers are not restarted until ...". `claims` is None if the volume claims could
+    not be read.
+    """
     if claims is None:
         return "their volume claims can be read"
     # A restart would destroy the volume of a deleted claim.
@@ -795,7 +889,8 @@ def _annotation_changes(pod: Object, placement_json: str | None) -> dict[str, st
     """Return the annotations to write to a pod. `placement_json` is None while the placement is unknown."""
     annotations = pod["metadata"].get("annotations") or {}
     changes = {}
-    # In the template, this annotation would restart the brokers. A value from `spec.pod.annotations` stays.
+    # This annotation is written to the running pods, because adding it to the template would restart the brokers. If
+    # `spec.pod.annotations` has set a value, that value stays.
     if ANNOTATION_EVICTABLE_VOLUMES not in annotations:
         changes[ANNOTATION_EVICTABLE_VOLUMES] = TMP_VOLUME
     if placement_json is not None and placement_json != annotations.get(ANNOTATION_PLACEMENT, "{}"):
@@ -849,5 +944,8 @@ def _changes_spec(change: Change) -> bool:
 
 
 def _spec_version(obj: object) -> tuple[int, bool] | None:
-    """Return a value that changes with a Cluster's spec and with its pause annotation, which has no generation."""
+    """Return a value that changes whenever a Cluster's spec or its pause annotation does, or None for other objects.
+
+    The generation alone is not enough, because Kubernetes does not raise it when an annotation changes.
+    """
     return (obj.meta.generation, is_paused(obj.meta)) if isinstance(obj, Cluster) else None

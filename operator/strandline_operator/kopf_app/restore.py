@@ -1,4 +1,15 @@
-"""The observations that the resource loop needs while a Cluster is restored from the bucket (design 7.7)."""
+"""Checks whether a Cluster can be restored from its bucket, and explains why a restore does not progress.
+
+A new Cluster can start from the records that an earlier Cluster uploaded to a bucket (design 7.7). Before any broker
+starts, the operator runs a *restore pod*, which recreates the cluster's state in Kubernetes. That pod has a StatefulSet
+of its own, which `kubernetes.restore_pod` builds.
+
+`ResourceLoop` calls the functions here at three points:
+
+1. Before the restore pod starts, `volume_problems` and `authorization_problems` look for reasons to wait for the user.
+2. While the pod should be running, `restore_pod_problems` reports why it is not.
+3. After the restore, `removal_of_restore` removes the pod.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +27,18 @@ from strandline_operator.kubernetes.pod_progress import stall_time_of
 from strandline_operator.kubernetes.pods import never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_set_name
 
-_MAX_REASON = 500
+# The length to which Kubernetes' explanation for a pod is cut in the status.
+_MAX_REASON_LENGTH = 500
 
 
 def authorization_problems(
     blueprint: Blueprint, observed: Mapping[Key, Object], state: ClusterState | None
 ) -> list[Problem]:
-    """Return a problem if `tier restore` copied a cluster with ACLs, and new brokers would not enforce any."""
+    """Return a problem if the restored cluster enforced ACLs, but the new Cluster's spec does not enable authorization.
+
+    The brokers would give every client access to the restored records, so they do not start until the user has decided.
+    The command `tier restore` marks the ClusterState for this check.
+    """
     if state is None or not state.needs_authorization or blueprint.cluster.authorization is not None:
         return []
     if ("StatefulSet", blueprint.set_name) in observed:
@@ -44,7 +60,10 @@ def removal_of_restore(blueprint: Blueprint, observed: Mapping[Key, Object]) -> 
 
 
 async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> list[Problem]:
-    """Return a problem if volumes of an earlier Cluster of this name have outlived its state."""
+    """Return a problem if volumes of an earlier Cluster of this name have outlived its state.
+
+    Those volumes may hold records that never reached the bucket. A restore would lose them, so the user must choose.
+    """
     claims, _ = await client.list(
         "PersistentVolumeClaim", blueprint.namespace, {LABEL_CLUSTER: blueprint.name}
     )
@@ -63,9 +82,14 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
 async def restore_pod_problems(
     client: KubernetesClient, blueprint: Blueprint, newest_warning: Callable[..., Awaitable[str]]
 ) -> list[Problem]:
-    """Return why the restore pod is not running. `newest_warning` reads the Events of an object."""
+    """Return a problem if Kubernetes reports a reason why the restore pod is not running.
+
+    The reason comes from the pod's status, or else from an Event. `newest_warning` takes an object's kind and name, and
+    returns the message of its newest warning Event since the given time, or an empty string.
+    """
     set_name = restore_set_name(blueprint.name)
     name = f"{set_name}-0"
+    # Older Events belong to an earlier Cluster of the same name.
     since = blueprint.cluster.meta.creation_timestamp
     pod = await client.get("Pod", blueprint.namespace, name)
     if pod is None:
@@ -76,6 +100,6 @@ async def restore_pod_problems(
             reason = await newest_warning("Pod", name, since=since)
     if not reason:
         return []
-    message = f"the restore pod {name} is not running: {reason[:_MAX_REASON]}"
+    message = f"the restore pod {name} is not running: {reason[:_MAX_REASON_LENGTH]}"
     stalls_at_ms = stall_time_of(pod) if pod is not None else None
     return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]

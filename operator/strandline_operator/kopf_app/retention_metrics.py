@@ -1,4 +1,12 @@
-"""The metric of shorter retentions that wait for the grace period. Its labels let an alert name each change."""
+"""Exports a metric that announces when a shorter retention will begin to delete records.
+
+A mistake in a topic's retention can permanently delete records. A Cluster can therefore have a *grace period*
+(`spec.retentionGracePeriod`), for which the operator delays every change that shortens a retention. Shortening the grace
+period itself is delayed in the same way.
+
+The metric has one series for each delayed change. Its value is the time at which the change takes effect, and its labels
+name the topic and the change, so that an alert can tell a user what to revert.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +22,17 @@ from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.topics.pending_retention import Delay
 from strandline_operator.controller.topics.retention_period import describe_period
 
-# A default of the Cluster can affect thousands of topics, and each series becomes an alert.
+# The limit of topics for each Cluster. A change of a Cluster's default can affect thousands of topics, and each series
+# becomes an alert, so only the changes that take effect first are exported.
 MAX_TOPICS: Final = 100
 
 
 class RetentionCollector(Collector):
-    """Reads the pending changes from the controllers at every scrape. `controllers` is keyed by namespace and name."""
+    """Reads the delayed changes from the Clusters' controllers at every scrape.
+
+    `controllers` is keyed by each Cluster's namespace and name, and `cluster_labels` names the labels for those two
+    values.
+    """
 
     def __init__(
         self, controllers: Mapping[tuple[str, str], Controller], cluster_labels: Sequence[str]
@@ -28,7 +41,7 @@ class RetentionCollector(Collector):
         self._cluster_labels = cluster_labels
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        """Yield one family."""
+        """Yield the metric, with the series of all Clusters."""
         family = GaugeMetricFamily(
             "strandline_operator_retention_pending_timestamp_seconds",
             f"When a shorter retention takes effect, for the next {MAX_TOPICS} topics of a Cluster. The topic is empty for "

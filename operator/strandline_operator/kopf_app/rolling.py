@@ -1,23 +1,32 @@
-"""Restarts brokers until all run the Cluster's current spec.
+"""Restarts a Cluster's brokers until all run its current spec, in an order that keeps enough replicas in sync.
 
-A StatefulSet replaces pods without regard to their partitions, so it uses `OnDelete`. The pure `next_restart` picks a
-broker only while all others are ready, which means in sync in all their partitions. Each partition then keeps
-`min.insync.replicas` if it has a replica to spare. There is no time limit for a broker to start or recover its logs.
+A StatefulSet would replace its pods without regard to their partitions. The brokers' StatefulSet therefore uses the
+strategy `OnDelete`, and this module deletes the pods. A pod is *outdated* if it was created from an earlier template.
+`next_restart` decides which outdated pod is next, and makes no requests. `RollingUpdate` carries the decision out, and
+`Turns` keeps many Clusters from restarting at once.
 
-An outdated pod that does not serve is replaced at once: either no broker runs in it, or its Lease is not `running`. An
-outdated pod that serves but is not ready goes first. A bad change therefore stops at the first broker, and reverting the
-change repairs that broker.
+`next_restart` applies these rules in order:
 
-A failing sidecar stops the update at the first updated pod. In an outdated pod only the broker's readiness matters, because
+1. An outdated pod that does not serve is replaced at once, because no client depends on it. Either no broker runs in it,
+   or the broker is neither ready nor holds its Lease.
+2. If a broker is not ready, the update waits without a time limit, because the broker may be recovering its logs. Ready
+   means in sync in all its partitions. But if the unready brokers are outdated themselves, and no more than may restart
+   together, they go first, because the old spec may be their problem.
+3. Otherwise the first broker that all its partitions can spare is restarted. A partition can spare a broker if it keeps
+   `min.insync.replicas` without it, or if all its other replicas are in sync.
+
+A bad change therefore stops at the first broker, and reverting the change repairs that broker. A failing sidecar
+container also stops the update at the first updated pod. In an outdated pod only the broker's readiness matters, because
 the update may be the fix for the sidecar.
 
-The update does not wait for leaving brokers, or for brokers that have never run because no node has room for them. Leaving
-brokers are restarted last.
+The update waits only for *expected* brokers. A broker is not expected if a scale-down is removing it, or if it has never
+run, for example because no node has room for it. Such brokers come last in the order.
 
-A large cluster restarts several brokers of one rack or node together (`companions`), once an updated broker is ready. The
-disruption budget stays at one pod, because it cannot tell which pods share partitions. Only the first pod of a batch is
-evicted, and the others are then deleted. The budget therefore admits a batch only while no other pod is disrupted, and
-admits no other eviction until the whole batch is ready.
+A large cluster restarts a *batch* of brokers of one rack or node together (`companions`), once an updated broker is
+ready. The PodDisruptionBudget still allows only one disrupted pod, because it cannot tell which pods share partitions.
+So only the first pod of a batch is evicted, which checks the budget, and the others are deleted, which does not. The
+budget thus admits a batch only while no other pod is disrupted, and admits no other eviction until the whole batch is
+ready.
 """
 
 from __future__ import annotations
@@ -55,6 +64,7 @@ from strandline_operator.kubernetes.pods import (
 )
 from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
+# The number of brokers or partitions that a message names.
 _MAX_NAMES: Final = 3
 # The Cluster stays Ready for this long while a restarted broker is unavailable.
 RESTART_ALLOWANCE_S: Final = 300.0
@@ -82,30 +92,35 @@ class RollingUpdate:
         self._namespace = namespace
         self._cluster_name = cluster_name
         self._notify = notify
-        # The UIDs of the last replaced pods. Nothing more is decided until the watch shows their deletion.
-        self._replaced: set[str] = set()
+        # The UIDs of the pods that were deleted last. The watch shows a deletion with a delay, and until then such a pod
+        # still looks ready. No decision is made in that time, or a second broker could be restarted.
+        self._replaced_uids: set[str] = set()
+        # The report of the last restart, which is repeated while the watch lags.
         self._problems: tuple[Problem, ...] = ()
         # The brokers that were restarted last, each until it is ready again or the deadline passes.
         self._restarting: set[int] = set()
+        # When `RESTART_ALLOWANCE_S` ends for the last restart, on the event loop's clock.
         self._restart_deadline = 0.0
 
     async def step(
         self, stateful_set: Object | None, pods: Iterable[Object], *, wait_until: str = ""
     ) -> Progress:
-        """Restart a broker if one is due. Raises ApiRejection, Unavailable.
+        """Restart the next broker or batch if that is safe, and return the progress. Raises ApiRejection, Unavailable.
 
-        No broker is restarted if `wait_until` is given. It describes the condition that must hold first.
-        `stateful_set` is None if there is none or if the Cluster is suspended. Other Clusters then get its turn.
+        A caller that knows a reason not to restart passes it as `wait_until`, which completes the sentence "brokers are
+        not restarted until ...". The caller passes None as `stateful_set` if there is none or if the brokers are being
+        stopped. The update then ends, and another Cluster can have its turn.
         """
         if stateful_set is None:
             self._restarting.clear()
             self.close()
             return Progress(done=True)
         brokers = _broker_pods(stateful_set, pods)
-        # A restore of etcd can bring a replaced pod back, even before the watch has shown its deletion.
-        self._replaced &= {broker.pod["metadata"]["uid"] for broker in brokers}
+        # Forget the replaced pods that are gone. A restore of etcd can bring a pod back before the watch has shown its
+        # deletion, so the others are forgotten at the deadline. Otherwise the update would wait forever.
+        self._replaced_uids &= {broker.pod["metadata"]["uid"] for broker in brokers}
         if asyncio.get_running_loop().time() > self._restart_deadline:
-            self._replaced.clear()
+            self._replaced_uids.clear()
         self._restarting = {
             broker_id
             for broker_id in self._restarting
@@ -118,6 +133,8 @@ class RollingUpdate:
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
         if all(problem.reason is not Reason.ROLLING_UPDATE for problem in problems):
             problems.append(_problem(f"waiting for {name_brokers(sorted(self._restarting))} to be ready"))
+        # Each problem is repeated for each restarting broker. The status thus knows which brokers are unavailable on
+        # purpose, and keeps the Cluster ready.
         restarting_ids = sorted(self._restarting)
         problems_by_broker: list[Problem] = []
         for problem in problems:
@@ -129,7 +146,7 @@ class RollingUpdate:
         if broker_id >= stateful_set["spec"]["replicas"]:
             return True
         for broker in pods:
-            if broker.broker_id != broker_id or broker.pod["metadata"]["uid"] in self._replaced:
+            if broker.broker_id != broker_id or broker.pod["metadata"]["uid"] in self._replaced_uids:
                 continue
             is_back = broker.ready and broker_id in self._controller.live()
             if is_back or container_failure(broker.pod):
@@ -141,7 +158,9 @@ class RollingUpdate:
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
             return Progress(done=False, problems=(Problem(Reason.APPLYING, message, Effect.CHANGING),))
-        if any(broker.pod["metadata"]["uid"] in self._replaced and not broker.ending for broker in brokers):
+        if any(
+            broker.pod["metadata"]["uid"] in self._replaced_uids and not broker.ending for broker in brokers
+        ):
             # The watch has not shown the last restart yet.
             return Progress(done=False, problems=self._problems)
         view = self._controller.view
@@ -155,6 +174,7 @@ class RollingUpdate:
         if wait_until and isinstance(outcome, Restart):
             outcome = Wait(f"brokers are not restarted until {wait_until}")
         is_serving = isinstance(outcome, Restart) and outcome.broker_id in self._controller.live()
+        # After a restore of etcd, the stored partitions may be outdated and cannot show that a restart is safe.
         if is_serving and is_store_older(view.state, view.leases):
             outcome = Wait("brokers are not restarted until the cluster's state is recovered")
         match outcome:
@@ -174,10 +194,11 @@ class RollingUpdate:
                 return Progress(done=True)
 
     async def _take_turn(self, cluster: str) -> str:
-        """Take a turn, or return the name of a Cluster that must finish first."""
+        """Take a turn. Return an empty string on success, or else the name of a Cluster that must finish first."""
         if self._turns.is_held_by(cluster):
             return ""
-        # After a restart of the operator, the Cluster that has the turn may not have had a pass yet, or may be paused.
+        # A new operator process does not know which Clusters have a turn until they have had a pass, and a paused
+        # Cluster never reports its turn. So the pods of all Clusters are checked before a turn is taken as free.
         others: set[str] = set()
         if self._turns.is_free:
             others = await clusters_in_turn(self._client, self._turns.namespace)
@@ -188,6 +209,7 @@ class RollingUpdate:
         self._turns.release(f"{self._namespace}/{self._cluster_name}")
 
     async def _restart(self, restart: Restart) -> Progress:
+        """Evict or delete the chosen pod. If that is accepted, delete its companions and post an Event."""
         metadata = restart.pod["metadata"]
         if restart.use_eviction:
             is_accepted = await self._client.evict(self._namespace, metadata["name"], metadata["uid"])
@@ -196,13 +218,13 @@ class RollingUpdate:
         if not is_accepted:
             reason = f"the disruption budget blocks the eviction of broker {restart.broker_id}"
             return Progress(done=False, problems=(_problem(reason),))
-        self._replaced, self._restarting = {metadata["uid"]}, {restart.broker_id}
+        self._replaced_uids, self._restarting = {metadata["uid"]}, {restart.broker_id}
         self._restart_deadline = asyncio.get_running_loop().time() + RESTART_ALLOWANCE_S
         for other in restart.companions:
             metadata = other.pod["metadata"]
             is_deleted = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
             if is_deleted:
-                self._replaced.add(metadata["uid"])
+                self._replaced_uids.add(metadata["uid"])
                 self._restarting.add(other.broker_id)
         message = f"restarting {name_brokers(sorted(self._restarting))}: {restart.reason}"
         self._notify(Notice(CLUSTER, self._cluster_name, "BrokerRestarted", message))
@@ -224,12 +246,15 @@ class Progress:
 
 
 class Turns:
-    """Limits how many Clusters restart brokers at once after a change of the operator or its values.
+    """Limits how many Clusters restart brokers at once after a change of the operator or of its Helm values.
 
-    A bad change therefore stops at the first Clusters. A change to a Cluster's own spec needs no turn.
+    Such a change can alter the pods of every Cluster, so a bad one could break them all together. A Cluster therefore
+    needs a *turn* before it restarts a broker for that reason, and keeps the turn until its update has succeeded. A bad
+    change thus stops at the first Clusters. A change to a Cluster's own spec needs no turn.
 
-    The pods show which Clusters have a turn (`is_in_turn`). This object only keeps two Clusters from taking the same turn
-    before the first one's restart is visible.
+    Turns are not stored, because a Cluster's pods show whether its update has begun (`is_in_turn`). This object only
+    keeps two Clusters from taking the same turn before the first one's restart is visible. It names a Cluster
+    `namespace/name`.
     """
 
     def __init__(self, limit: int, namespace: str = "") -> None:
@@ -269,16 +294,16 @@ class Turns:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """Replace this pod now. If `use_eviction`, use an eviction, which the disruption budget may reject.
-
-    The `companions` are replaced too, unless the eviction is rejected.
-    """
+    """The decision to replace a broker's pod now."""
 
     broker_id: int
     pod: Object
     reason: str
+    """How the pod differs from the current template, for the Event and the status."""
     use_eviction: bool
+    """Whether to evict the pod, which the disruption budget may reject. Otherwise the pod is deleted."""
     companions: tuple[BrokerPod, ...] = ()
+    """The other pods of the batch. They are deleted too, unless the eviction is rejected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,12 +315,14 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class BrokerPod:
-    """The state of one pod. `idle` means that no broker runs in it."""
+    """One broker's pod, with the facts that a rolling update needs."""
 
     broker_id: int
     pod: Object
     ready: bool
+    """Whether the pod is ready. An outdated pod also counts as ready if only a sidecar is not."""
     idle: bool
+    """Whether no broker process runs in the pod."""
 
     @property
     def ending(self) -> bool:
@@ -311,7 +338,11 @@ def broker_pod(broker_id: int, pod: Object, stateful_set: Object) -> BrokerPod:
 
 
 def is_in_turn(stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
-    """Return whether the operator's last change has reached some broker of a Cluster, and has not succeeded yet."""
+    """Return whether a Cluster's pods show that it is using a turn (see `Turns`).
+
+    That is the case from when the operator's last change reaches the first broker until no pod is outdated and at least
+    one is ready.
+    """
     replicas = stateful_set["spec"]["replicas"]
     if not replicas or not changed_by_operator(stateful_set) or not is_settled(stateful_set):
         return False
@@ -364,9 +395,11 @@ def next_restart(
     live: Mapping[int, BrokerIdentity],
     expected: Collection[int],
 ) -> Restart | Wait | None:
-    """Return the next action, or None if all pods are current or the StatefulSet's status is outdated.
+    """Return the pod to replace next, or the reason to wait, by the rules in the module's docstring.
 
-    The module's docstring gives the order. Only `expected` brokers are awaited (see `elections.expected_brokers`).
+    The result is None if no pod is outdated, or if the StatefulSet's status does not reflect its template yet. `sets`
+    has the state of all partitions, `live` the brokers that hold their Leases, and `expected` the ids of the brokers
+    that the update waits for (see `elections.expected_brokers`).
     """
     if not is_settled(stateful_set):
         return None
@@ -376,7 +409,7 @@ def next_restart(
     outdated = [broker for broker in pods if _revision(broker.pod) != revision]
     if not outdated:
         return None
-    # The expected brokers come first.
+    # Expected brokers come first, and within each group the lowest id.
     outdated.sort(key=lambda broker: (broker.broker_id not in expected, broker.broker_id))
     for broker in outdated:
         if not broker.ending and not _serves(broker, live):
@@ -388,7 +421,8 @@ def next_restart(
     max_batch_size = batch_size(len(expected))
     candidates = outdated
     if awaited_ids:
-        # The outdated spec may be the reason that a broker is not ready, or that several of one batch are not.
+        # The outdated spec may be the reason that these brokers are not ready, so only they may be restarted. If one of
+        # them is up to date or already terminating, or if they exceed a batch, the update waits instead.
         candidates = [broker for broker in outdated if broker.broker_id in awaited_ids and not broker.ending]
         are_all_outdated = len(candidates) >= len(awaited_ids)
         if not are_all_outdated or len(awaited_ids) > max_batch_size:
@@ -451,10 +485,11 @@ def companions(
     live: Mapping[int, BrokerIdentity],
     limit: int,
 ) -> tuple[BrokerPod, ...]:
-    """Return at most `limit` candidates that may restart together with `first`, beginning with those of its node.
+    """Return at most `limit` candidates that may restart together with `first`, beginning with those on its node.
 
-    They share its node or rack, each of them could restart alone, and no partition has two replicas in the batch. A
-    partition is thus affected no more than by a single restart.
+    A companion is on the node or in the rack of `first`, and could also be restarted alone. No partition has replicas on
+    two brokers of the batch, counting the replicas that a reassignment is adding. Each partition is thus affected no
+    more than by a single restart.
     """
     if first.broker_id not in live or not limit:
         return ()
@@ -516,7 +551,11 @@ def _partitions(sets: Iterable[PartitionSet]) -> Iterable[_Partition]:
 def _can_spare(
     state: PartitionState, minimum: int, broker_id: int, live: Mapping[int, BrokerIdentity]
 ) -> bool:
-    """Return whether a partition keeps `min.insync.replicas`, or all its other replicas, without the broker."""
+    """Return whether a partition keeps enough replicas in sync while a broker restarts.
+
+    `minimum` is the topic's `min.insync.replicas`. Another replica counts only if it is in the ISR and its broker is
+    live with the same log generation, because a broker that has lost its data gets a new generation.
+    """
     if broker_id not in state.replicas:
         return True
     others_in_sync = [
@@ -526,7 +565,8 @@ def _can_spare(
         and ref.broker_id in live
         and live[ref.broker_id].generation == ref.generation
     ]
-    # If every replica were required, no broker could ever be restarted.
+    # If `min.insync.replicas` equals the replication factor, no broker could ever be restarted. So it is enough that all
+    # other replicas are in sync.
     return len(others_in_sync) >= min(effective_min_isr(minimum, state), len(state.replicas) - 1)
 
 

@@ -1,7 +1,12 @@
-"""The standby operator, which watches the brokers' Leases of every Cluster and writes nothing.
+"""Watches the brokers' Leases while this process is a standby operator, so that it can take over without losing time.
 
-One node failure can stop both the active operator and a broker. Without the standby's observations, the new operator
-would start to time that broker's Lease only after the operator's own Lease has expired.
+The operator declares a broker down when it has seen no renewal of the broker's Lease for a full Lease duration. One node
+failure can stop both the active operator and a broker. A successor that began to watch only at its takeover would first
+wait for the operator's Lease to expire and then for the broker's. The broker's partitions would have no leader for both
+periods together.
+
+The standby therefore runs a `LeaseMonitor` for every Cluster, and writes nothing. After the takeover, each Cluster's new
+controller calls `hand_over` and continues from what that monitor has seen.
 """
 
 from __future__ import annotations
@@ -22,14 +27,18 @@ from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
-# Each Cluster takes one watch. After a takeover, further Clusters wait one more Lease duration for their failover.
+# The number of Clusters that a standby watches, with one watch request each. Any further Cluster works too, but its
+# failover takes one more Lease duration after a takeover.
 MAX_CLUSTERS: Final = 1_000
+# The interval at which the standby lists the Clusters to find new and deleted ones.
 DISCOVERY_INTERVAL_S: Final = 10.0
-# After a takeover, monitors that no controller has claimed by then are stopped.
+# After a takeover, the controllers have this long to claim their monitors. The remaining monitors are then stopped.
 HANDOVER_S: Final = 60.0
 
 
 class _Watched(NamedTuple):
+    """The monitor of one Cluster's Leases, and the task that runs it."""
+
     monitor: LeaseMonitor
     task: asyncio.Task[None]
 
@@ -51,7 +60,7 @@ class Standby:
         self._watched: dict[ClusterKey, _Watched] = {}
 
     async def run(self, active: asyncio.Event) -> None:
-        """Watch until `active` is set and the controllers have had time to start."""
+        """Watch all Clusters until the caller sets `active` at the takeover, and then for another `HANDOVER_S`."""
         try:
             async with asyncio.TaskGroup() as group:
                 while not active.is_set():
@@ -66,7 +75,7 @@ class Standby:
             self._watched.clear()
 
     def hand_over(self, namespace: str, name: str) -> Observation | None:
-        """Stop watching a Cluster, and return what its controller can resume from."""
+        """Stop watching a Cluster, and return what was seen of its Leases, or None if there is nothing to resume from."""
         watched = self._watched.pop((namespace, name), None)
         if watched is None:
             return None

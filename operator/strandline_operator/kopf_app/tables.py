@@ -1,7 +1,11 @@
-"""Runs the writer of each Table (see `workers`).
+"""Runs a writer pod for each Table.
 
-A second writer on a lost node is safe, because the catalog rejects a commit that builds on an outdated snapshot. Deleting a
-Table leaves its Iceberg table as it is.
+A Table asks for a topic's records to be written to an Apache Iceberg table. The pod that does so is the *writer*.
+`WorkerController` in `workers` manages the pod and the Table's status. This module supplies what is specific to Tables:
+the check of the spec, the pod's image and arguments, and the situations in which no writer may run.
+
+If a node is lost, an old writer may still run while its replacement starts. That is safe, because the Iceberg catalog
+rejects a commit that builds on an outdated snapshot. Deleting a Table leaves its Iceberg table as it is.
 """
 
 from __future__ import annotations
@@ -20,8 +24,9 @@ from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import LABEL_READS_FROM
 from strandline_operator.kubernetes.worker_pod import WorkerPod, open_address, secret_names
 
+# The fields of a Table's spec that can name a Secret for the writer.
 _SECRET_FIELDS: Final = ("source", "catalog", "values.schemaRegistry")
-# `make image-iceberg` and the release append this to the tag of the brokers' image.
+# The writer's image has the tag of the brokers' image with this suffix, which `make image-iceberg` and the release add.
 _TAG_SUFFIX: Final = "-iceberg"
 
 
@@ -31,7 +36,7 @@ class Tables(WorkerController):
     worker = WRITER
 
     def spec_problem(self, resource: Resource, cluster: Cluster, namespace: str) -> Problem | None:
-        """Require a valid spec, an image, a catalog, and a way to reach the Cluster."""
+        """Return a problem if the spec is invalid, the image is unknown, or the writer cannot reach the Cluster."""
         mistake = _spec_mistake(resource, cluster)
         if mistake:
             return Problem(Reason.INVALID_CONFIG, mistake)
@@ -46,7 +51,11 @@ class Tables(WorkerController):
         return None
 
     def pod(self, resource: Resource, cluster: Cluster, namespace: str) -> WorkerPod:
-        """Return the writer's pod. It gets the location of the Cluster's bucket, only to keep the table out of it."""
+        """Return the writer's pod.
+
+        The writer is told the location of the Cluster's own bucket, but only so that it can keep the table out of that
+        location.
+        """
         arguments = []
         if not resource.spec.get("source"):
             arguments.append(f"--server={open_address(cluster, namespace, self.settings)}")
@@ -64,7 +73,12 @@ class Tables(WorkerController):
         )
 
     async def stop_reason(self, cluster: Cluster, store: ClusterStore) -> Problem | None:
-        """Also stop the writers of a temporary cluster, which has the topic ids of the cluster that it copies."""
+        """Return why the Cluster's writers must not run now, or None. Raises StoreError.
+
+        Besides a suspension, the reason can be that the Cluster is a *temporary* copy of another cluster, restored from
+        that cluster's bucket. Such a copy runs no writers, because its topics have the same ids as those of the
+        original.
+        """
         try:
             state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(cluster.name)))
         except NotFound:
@@ -75,7 +89,7 @@ class Tables(WorkerController):
                 "it for the original Cluster"
             )
             return Problem(Reason.TEMPORARY_CLUSTER, message)
-        # A restore marks its cluster as temporary only at its end, just before the brokers start.
+        # A restore marks its cluster as temporary only at its end, so any unfinished restore may turn out to be a copy.
         if state.restore is not None and not state.restore.is_finished:
             message = f"Cluster {cluster.name} is being restored; the writer starts afterwards"
             return Problem(Reason.RESTORING, message)
@@ -83,7 +97,11 @@ class Tables(WorkerController):
 
 
 def writer_image(settings: OperatorSettings) -> str | None:
-    """Return the image with the extra `iceberg`, or None if it is not set and the operator's image has a digest."""
+    """Return the writer's image, which includes the optional dependencies `iceberg`, or None if it is unknown.
+
+    Unless the settings name the image, it is derived from the tag of the operator's image. That is impossible if the
+    operator's image is pinned by a digest.
+    """
     if settings.table_image:
         return settings.table_image
     if "@" in settings.image:

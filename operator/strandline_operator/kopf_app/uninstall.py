@@ -1,11 +1,13 @@
 """Marks every Cluster as `Stalled` when the operator is uninstalled.
 
-Without an operator, a Cluster's status stays as it is, although no leader fails over and no deletion finishes. A GitOps
-tool would show it as healthy. So the active operator checks at its shutdown whether its own Deployment is being deleted,
-which tells an uninstall from a restart. The next operator replaces the condition in its first pass.
+Without an operator, no leader fails over and no deletion finishes. But nothing updates a Cluster's status either, so a
+GitOps tool would continue to show the Cluster as healthy. The active operator therefore writes a last condition when it
+shuts down. It does so only if its own Deployment is gone or being deleted, which distinguishes an uninstall from a
+restart. If an operator is installed again, its first reconciliation replaces the condition.
 
-The write needs permissions that the uninstall also removes. Argo CD removes them after the operator's pods, because of
-the chart's sync waves. Helm removes them at once, so the write may be denied.
+The write can fail, because the uninstall also removes the operator's permissions. Argo CD removes them only after the
+operator's pods, in the order that the chart's sync waves prescribe. Helm removes everything at once, so the write may be
+denied, and is then only logged.
 """
 
 from __future__ import annotations
@@ -37,8 +39,8 @@ _PROBLEM: Final = Problem(
     "the operator was uninstalled, so no leader fails over, this status is no longer updated, and the deletion of this "
     "Cluster or its Topics waits; install the operator again",
 )
-# `Ready` stays as it is, because the brokers keep serving.
-_REPLACED: Final = frozenset({"Reconciling", "Stalled"})
+# The conditions that are overwritten. `Ready` is not among them, because the brokers keep serving.
+_REPLACED_CONDITION_TYPES: Final = frozenset({"Reconciling", "Stalled"})
 
 
 async def report_uninstall(
@@ -56,19 +58,20 @@ async def report_uninstall(
                 return
             clusters, _ = await client.list(CLUSTER, settings.namespace or None)
             for cluster in clusters:
-                await _stall(open_store(cluster["metadata"]["namespace"]), cluster, now_ms)
+                await _mark_as_stalled(open_store(cluster["metadata"]["namespace"]), cluster, now_ms)
     except (ApiRejection, StoreError, TimeoutError) as error:
         logger.warning("cannot check for an uninstall and report it to the Clusters: %r", error)
 
 
-async def _stall(store: ClusterStore, cluster: Object, now_ms: int) -> None:
+async def _mark_as_stalled(store: ClusterStore, cluster: Object, now_ms: int) -> None:
+    """Set one Cluster's `Stalled` and `Reconciling` conditions for the uninstall. A failure is only logged."""
     metadata, status = cluster["metadata"], cluster.get("status") or {}
     previous = status.get("conditions") or []
     stalled = conditions(
         [_PROBLEM], ready_message="", generation=metadata["generation"], previous=previous, now_ms=now_ms
     )
-    kept = [condition for condition in previous if condition["type"] not in _REPLACED]
-    replaced = [condition for condition in stalled if condition["type"] in _REPLACED]
+    kept = [condition for condition in previous if condition["type"] not in _REPLACED_CONDITION_TYPES]
+    replaced = [condition for condition in stalled if condition["type"] in _REPLACED_CONDITION_TYPES]
     operation = {"op": "add", "path": "/status", "value": {**status, "conditions": [*kept, *replaced]}}
     try:
         await store.patch_if(

@@ -1,7 +1,16 @@
-"""Expands a Cluster's volumes, and replaces claims that cannot get a volume.
+"""Finds a Cluster's volumes, expands them, and replaces claims that cannot get a volume.
 
-A StatefulSet's claim template is immutable, so each claim is expanded individually, including claims created later from the
-old template. The CRD rejects a smaller size.
+Each broker stores its logs on a volume, which it requests with a PersistentVolumeClaim, or *claim* for short. The
+StatefulSet creates the claims from a template, and that template is immutable. When a user raises `spec.storage.size`,
+`grow_volumes` therefore patches each claim individually. That includes the claims of brokers that are added later, which
+still start with the old size. Volumes never shrink, because the CRD rejects a smaller size.
+
+Three functions list claims, for different purposes:
+
+    function          returns                                          used to
+    read_claims       the claims of the current brokers                expand volumes and notice deleted claims
+    list_claims       also the claims that removed brokers have left   tell whether a new Cluster has old data
+    list_own_claims   those claims that are certainly the Cluster's    delete volumes with the Cluster
 """
 
 from __future__ import annotations
@@ -25,7 +34,9 @@ from strandline_operator.kubernetes.objects import DEFAULT_SIZE
 
 logger = logging.getLogger(__name__)
 
+# The number of claims that a message names.
 _MAX_NAMED_CLAIMS: Final = 3
+# The types of the conditions with which Kubernetes reports a failed expansion on a claim.
 _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
 _MAX_ERROR_LENGTH: Final = 300
 
@@ -54,6 +65,8 @@ async def list_own_claims(client: KubernetesClient, namespace: str, cluster_name
     """Return the claims that a Cluster's deletion may remove. Raises ApiRejection, Unavailable.
 
     Another application's StatefulSet may have the name of the brokers' StatefulSet, and so have claims of the same names.
+
+    In that case the name proves nothing, and only the claims with the Cluster's label are returned.
     """
     claims = await list_claims(client, namespace, cluster_name)
     stateful_set = await client.get("StatefulSet", namespace, f"{cluster_name}-broker")
@@ -70,8 +83,13 @@ def _belongs_to(obj: Object, cluster_name: str) -> bool:
 async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, claims: Sequence[Object], notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:
-    """Expand the claims that allow it, and return the problems. Raises ApiRejection, Unavailable."""
-    # The StorageClasses are read only if they matter. Without them, every claim that is too small counts as `fixed`.
+    """Bring the claims in line with `spec.storage`, and return the problems. Raises ApiRejection, Unavailable.
+
+    A claim that is too small is expanded if its StorageClass allows that, and is reported otherwise. A claim that never
+    got a volume is deleted if it has the wrong class, so that the StatefulSet creates it again.
+    """
+    # Usually no claim needs a change, so the first comparison is made without reading any StorageClass. It counts every
+    # claim that is too small as `fixed`. Only if it finds work are the classes read and the comparison repeated.
     classes: dict[str, Object | None] = {}
     needed = growth(blueprint, claims, classes)
     if needed.fixed or needed.unbound:
@@ -113,6 +131,7 @@ async def read_claims(client: KubernetesClient, blueprint: Blueprint) -> list[Ob
         "PersistentVolumeClaim", blueprint.namespace, {LABEL_CLUSTER: blueprint.name}
     )
     labelled_names = {claim["metadata"]["name"] for claim in claims}
+    # Some claim is missing or lacks the label, so all claims of the namespace must be searched by name.
     if not names.issubset(labelled_names):
         claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace)
     return [claim for claim in claims if claim["metadata"]["name"] in names]
@@ -124,7 +143,11 @@ def _claim_names(blueprint: Blueprint) -> set[str]:
 
 
 def deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
-    """Report deleted claims. Kubernetes keeps them until their pods end, so the brokers notice nothing."""
+    """Yield a problem if claims that have a volume are being deleted.
+
+    Kubernetes delays the deletion of a claim until its pod ends. The broker therefore works normally, and loses its data
+    at its next restart.
+    """
     deleted = [
         claim for claim in claims if claim["metadata"].get("deletionTimestamp") and not _is_unbound(claim)
     ]
@@ -151,11 +174,16 @@ def _class_name(claim: Object) -> str:
 
 
 def _is_unbound(claim: Object) -> bool:
+    """Return whether a claim is still waiting for its first volume, and so holds no data."""
     return not claim["spec"].get("volumeName") and (claim.get("status") or {}).get("phase") == "Pending"
 
 
 def _is_from_template(claim: Object) -> bool:
-    """Return whether a StatefulSet created the claim. Any other claim may be waiting for restored data."""
+    """Return whether a claim looks as if the StatefulSet created it, so that deleting it while unbound loses nothing.
+
+    A claim that an administrator has created, for example from a snapshot, may be unbound because its data is still
+    being restored.
+    """
     has_source = any(claim["spec"].get(field) for field in ("dataSource", "dataSourceRef", "selector"))
     return LABEL_CLUSTER in (claim["metadata"].get("labels") or {}) and not has_source
 
@@ -172,7 +200,7 @@ async def _reconcile_unbound(
         metadata = claim["metadata"]
         class_name = _class_name(claim)
         if is_misplaced(blueprint, claim, classes):
-            # The version test protects a claim that was bound in the meantime.
+            # The deletion names the version that was read, so it fails if the claim has been bound to a volume since.
             version = metadata["resourceVersion"]
             await client.delete(
                 "PersistentVolumeClaim", blueprint.namespace, metadata["name"], metadata["uid"], version
@@ -242,7 +270,11 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
 
 
 def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Object | None]) -> bool:
-    """Return whether an unbound claim has a class that the Cluster does not want, left by an earlier Cluster."""
+    """Return whether an unbound claim has a StorageClass that the Cluster does not want.
+
+    Claims outlive their Cluster. If a user deletes a Cluster with a misspelled class and applies a corrected one, the
+    new StatefulSet would otherwise wait forever for the old claims.
+    """
     wanted = (blueprint.cluster.spec.get("storage") or {}).get("className")
     class_name = _class_name(claim)
     if wanted:

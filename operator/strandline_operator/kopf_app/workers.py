@@ -1,12 +1,18 @@
-"""Reconciles the resources that each need a pod: it runs their workers and keeps their conditions true.
+"""The common controller for Mirrors and Tables, the two kinds of resource that each need a pod of their own.
 
-A *worker* is the pod that does a resource's work, such as the copier of a Mirror. It writes a *report* of its progress to
-the status, and the operator derives the rest of the status from that report. A resource's *children* are the worker's
-Deployment and the objects that the Deployment needs.
+A *worker* is the pod that does a resource's work, such as the copier of a Mirror. A resource's *children* are the
+worker's Deployment and the objects that the Deployment needs. `WorkerController` reconciles a resource in two steps, and
+its subclasses in `mirrors` and `tables` supply the details of each kind:
 
-Kopf does not watch these kinds, because `helm upgrade` installs no CRDs and Kopf looks for them only once. Each controller
-waits for its CRD, and nothing else depends on it. The resources have no finalizer. Kubernetes deletes their children with
-them, and what the worker wrote stays as it is.
+1. It checks the spec and applies the children.
+2. It writes the resource's status. The status has two authors: the worker regularly writes a *report* of its progress to
+   one field, and the operator derives the conditions and the other fields from that report and its age.
+
+Kopf does not watch these kinds. It looks for CRDs only at startup, and `helm upgrade` installs none, so the CRD of a
+newer kind may be missing. Each controller has its own watch instead, which retries until the CRD exists and delays
+nothing else.
+
+The resources have no finalizer. Kubernetes deletes their children with them, and the data that the worker wrote stays.
 """
 
 from __future__ import annotations
@@ -44,11 +50,12 @@ logger = logging.getLogger(__name__)
 _CHILD_KINDS: Final = ("ServiceAccount", "Role", "RoleBinding", "NetworkPolicy", "Deployment")
 # The poll interval while a resource waits for its Cluster, a Secret or its pod.
 _WAITING_POLL_S: Final = 3.0
-_MAX_REASON: Final = 500
+# The length to which Kubernetes' explanation for a pod is cut in the status.
+_MAX_REASON_LENGTH: Final = 500
 
 
 class _Reconciled(NamedTuple):
-    """A resource as last reconciled."""
+    """What the controller remembers of a resource's last reconciliation, for the metrics and to time its reports."""
 
     observed: Observed
     cluster: str
@@ -58,8 +65,12 @@ class _Reconciled(NamedTuple):
 
 
 class WorkerController(ABC):
-    """A controller of one kind, with one key per resource. `watch` and `run` each need a task."""
+    """The controller of all resources of one kind.
 
+    `watch` puts each changed resource into a work queue, and `run` reconciles the queued resources. Each needs a task.
+    """
+
+    # Set by each subclass. It names the kind, and the status field that holds the report (`role`).
     worker: ClassVar[WorkerKind]
 
     def __init__(
@@ -138,13 +149,18 @@ class WorkerController(ABC):
         )
 
     async def reconcile(self, key: Key) -> Result:
-        """Apply one resource's objects and write its status."""
+        """Apply one resource's objects and write its status.
+
+        Pods and Clusters are not watched here, and a worker that stops reporting causes no event. The result therefore
+        asks for another reconciliation for as long as the resource exists, and sooner while the resource waits for
+        something.
+        """
         store = self._open_store(key.namespace)
         try:
             resource = Resource.from_object(await store.get(self.worker.kind, key.name))
             if resource.meta.deletion_timestamp is not None:
                 raise NotFound(key.name)  # A resource that is being deleted is treated as gone.
-            problems = await self._try_to_run_worker(resource, key.namespace, store)
+            problems = await self._try_to_apply_worker(resource, key.namespace, store)
             await self._publish_status(key, resource, problems, store)
         except NotFound:
             self._reconciled.pop(key, None)
@@ -179,11 +195,16 @@ class WorkerController(ABC):
             )
 
     def _report_time(self, key: Key, resource: Resource, *, waiting: bool) -> float:
-        """Return when the current report arrived. Without a report, return when the pod was first seen to run."""
+        """Return when the worker's current report arrived, on this process's monotonic clock.
+
+        The age of the report shows whether the worker is still alive. The clock of the worker's node may be wrong, so a
+        report counts as new when this process first sees it. Without a report, the age counts from when the worker could
+        have begun to report. `waiting` says that a problem keeps the worker from running.
+        """
         now, previous = self._monotonic(), self._reconciled.get(key)
         report = resource.status.get(self.worker.role)
         if previous is None or previous.observed.meta.uid != resource.meta.uid:
-            # Only the first report after the operator's start is judged by the clock of the worker's node.
+            # This process has not seen the resource before, so only the report's own timestamp can tell its age.
             age_ms = self._now_ms() - parse_time_ms(report["observedAt"]) if report else 0
             return now - max(age_ms, 0) / 1000
         if report != previous.observed.status[self.worker.role]:
@@ -192,16 +213,17 @@ class WorkerController(ABC):
             return now  # The worker cannot report before it runs, so its time has not begun.
         return previous.report_at
 
-    async def _try_to_run_worker(
+    async def _try_to_apply_worker(
         self, resource: Resource, namespace: str, store: ClusterStore
     ) -> list[Problem]:
+        """Call `_apply_worker`, and return a request that the API server rejects or denies as a problem."""
         try:
-            return await self._run_worker(resource, namespace, store)
+            return await self._apply_worker(resource, namespace, store)
         except (ApiRejection, Denied) as error:
             reason = error.message if isinstance(error, Denied) else str(error)
             return [rejection(f"a request for the {self.worker.kind}'s objects", reason)]
 
-    async def _run_worker(self, resource: Resource, namespace: str, store: ClusterStore) -> list[Problem]:
+    async def _apply_worker(self, resource: Resource, namespace: str, store: ClusterStore) -> list[Problem]:
         """Apply the resource's objects, and return what keeps its worker from running."""
         kind = self.worker.kind
         try:
@@ -222,7 +244,8 @@ class WorkerController(ABC):
         name = self.worker.child_name(resource.meta.name)
         children = await self._read_children(namespace, name)
         deployment = children.get(("Deployment", name))
-        # A running pod would see a Secret only about a minute after its creation, so the Deployment waits for it.
+        # A pod that starts before its Secret exists would see the Secret only about a minute after its creation. It is
+        # faster to create the Deployment afterwards.
         if deployment is None:
             missing_secret = await self._find_missing_secret(pod, namespace)
             if missing_secret is not None:
@@ -264,7 +287,10 @@ class WorkerController(ABC):
 
 
 def no_open_listener(cluster: Cluster, field: str) -> Problem:
-    """Return the problem of a resource that needs the Secret of a User in `spec.<field>`, and names none."""
+    """Return the problem of a worker that cannot connect to its Cluster.
+
+    The Cluster has no listener that works without TLS and credentials, and `spec.<field>` names no Secret that has them.
+    """
     message = (
         f"Cluster {cluster.name} has no ClusterIP listener without TLS and authentication; set "
         f"{field}.secretName to the Secret of a User"
@@ -273,6 +299,10 @@ def no_open_listener(cluster: Cluster, field: str) -> Problem:
 
 
 def _conflict(kind: str, child: Object) -> Problem:
+    """Return the problem for an existing object that has a child's name but does not belong to this resource.
+
+    If its owner is of the same `kind`, it is left from a deleted resource of this name, and Kubernetes will remove it.
+    """
     kind_and_name = f"{child['kind']} {child['metadata']['name']}"
     if any(owner.get("kind") == kind for owner in child["metadata"].get("ownerReferences") or ()):
         message = f"{kind_and_name} of the former {kind} of this name is still being removed"
@@ -284,6 +314,7 @@ def _conflict(kind: str, child: Object) -> Problem:
 
 
 def _pod_problems(worker: WorkerKind, deployment: Object, pods: list[Object]) -> list[Problem]:
+    """Return nothing if a pod of the worker is ready, and otherwise a problem with the best available reason."""
     if any(map(is_ready, pods)):
         return []
     reasons = [waiting_reason(pod) for pod in pods]
@@ -292,7 +323,7 @@ def _pod_problems(worker: WorkerKind, deployment: Object, pods: list[Object]) ->
         condition.get("message", "") for condition in conditions if condition.get("type") == "ReplicaFailure"
     ]
     reason = next(filter(None, reasons), "it is starting, or its node does not respond")
-    message = f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON]}"
+    message = f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON_LENGTH]}"
     stalls_at_ms = max(map(stall_time_of, pods), default=None)
     return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]
 

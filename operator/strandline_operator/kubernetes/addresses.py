@@ -1,9 +1,22 @@
-"""Computes racks, advertised addresses and bootstrap addresses. Pure.
+"""Computes the addresses at which clients reach a Cluster, and the rack of each broker. It makes no requests.
 
-Brokers have no permission to read Nodes. The operator therefore writes each broker's rack and external addresses to a
-pod annotation (`placement`). The broker reads the annotation as a file through the downward API and reloads it when it
-changes (ADR 8). The Cluster's status lists the bootstrap addresses of each listener, and the names that its certificate
-needs.
+A Kafka client uses two kinds of address. It first connects to a *bootstrap address*, which leads to any broker. That
+broker returns the *advertised address* of each broker, and the client then connects to those directly. Both depend on
+the listener's type, unless the spec overrides them:
+
+    type          bootstrap address                   advertised address of a broker
+    ClusterIP     the Cluster's Service               the DNS name of its pod
+    LoadBalancer  a load balancer for all brokers     its own load balancer
+    NodePort      the addresses of a few brokers      its node's address and its own node port
+    TLSRoute      a host name from the spec           a host name from the spec
+
+The results have three uses:
+
+- A broker cannot find its external addresses or its rack, because it has no permission to read Nodes. The operator
+  writes them to an annotation of the pod, called the *placement* (`placement`). The broker reads the annotation as a
+  file through the downward API, and reloads it when it changes (ADR 8).
+- The Cluster's status lists the bootstrap addresses of each listener (`listener_statuses`).
+- A listener's TLS certificate must cover the hosts of both kinds of address (`hosts_to_certify`).
 """
 
 from __future__ import annotations
@@ -76,9 +89,11 @@ def needs_placement(blueprint: Blueprint) -> bool:
 def placement(
     blueprint: Blueprint, broker_id: int, node: Object | None, services: Mapping[str, Object]
 ) -> str | None:
-    """Return the placement annotation of a broker's pod, or None if it needs a node that is not known yet.
+    """Return the placement annotation of a broker's pod, or None if it depends on the node and `node` is None.
 
-    `services` are the Cluster's Services by name. Listeners without an address yet are omitted.
+    `services` are the Cluster's Services by name. A listener that has no address yet is omitted. For example:
+
+        {"advertised":{"external":{"host":"203.0.113.7","port":9094}},"rack":"eu-west-1a"}
     """
     if needs_node(blueprint) and node is None:
         return None
@@ -90,7 +105,7 @@ def placement(
     for listener in blueprint.listeners:
         if listener.external:
             service = services.get(broker_service_name(blueprint, listener, broker_id))
-            address = _address(listener, broker_id, service, node)
+            address = _external_address(listener, broker_id, service, node)
             if address:
                 advertised[listener.name] = address
     if advertised:
@@ -98,9 +113,13 @@ def placement(
     return json.dumps(annotation, sort_keys=True, separators=(",", ":"))
 
 
-def _address(
+def _external_address(
     listener: ClientListener, broker_id: int, service: Object | None, node: Object | None
 ) -> dict[str, Any] | None:
+    """Return the host and port that a broker advertises on an external listener, or None while either is unknown.
+
+    `service` is the broker's own Service for that listener. A host or port from the spec takes precedence.
+    """
     if service is None:
         return None
     host = listener.advertised_host_of(broker_id)
@@ -110,7 +129,7 @@ def _address(
         port = listener.port
     elif listener.type == TLS_ROUTE:
         port = listener.client_port
-    else:
+    else:  # NodePort
         if not host and node is not None:
             host = node_address(node)
         port = _node_port(service)
@@ -161,11 +180,13 @@ def listener_statuses(
     `services` are the Cluster's Services by name. A NodePort listener lists the addresses of the first few pods.
     `expiries` has the expiry of each issued certificate, by the name of its Secret.
     """
-    advertised = [_advertised(pod) for pod in sorted(pods, key=lambda pod: str(pod["metadata"]["name"]))]
+    advertised = [
+        _advertised_addresses_of(pod) for pod in sorted(pods, key=lambda pod: str(pod["metadata"]["name"]))
+    ]
     statuses = []
     for listener in blueprint.listeners:
         status: dict[str, Any] = {"name": listener.name, "type": listener.type}
-        addresses = _addresses(blueprint, listener, services, advertised)
+        addresses = _bootstrap_addresses(blueprint, listener, services, advertised)
         if addresses:
             status["bootstrap"] = ",".join(addresses)
         if listener.tls_secret:
@@ -180,11 +201,15 @@ def listener_statuses(
 
 
 def hosts_to_certify(blueprint: Blueprint, services: Mapping[str, Object]) -> dict[str, list[str]]:
-    """Return the hosts for each Secret that the operator fills. Listeners may share a Secret."""
+    """Return the hosts that each certificate must cover, by the name of its Secret.
+
+    Only the certificates that the operator issues are included. Listeners that share a Secret share one certificate.
+    """
     hosts: dict[str, list[str]] = {}
     for listener in blueprint.listeners:
         if listener.tls_secret and listener.operator_issues:
-            # Pod annotations are no source of names, because the permission to edit a pod must not yield certificates.
+            # The addresses in the pods' annotations are left out on purpose. Otherwise a user who may edit a pod could
+            # obtain a certificate for any name.
             known = _certificate_hosts(blueprint, listener, services, advertised=())
             # Until a load balancer has an address, brokers advertise the names of their pods.
             hosts.setdefault(listener.tls_secret, []).extend(known or [_pod_wildcard(blueprint)])
@@ -192,11 +217,16 @@ def hosts_to_certify(blueprint: Blueprint, services: Mapping[str, Object]) -> di
 
 
 def _pod_wildcard(blueprint: Blueprint) -> str:
+    """Return the wildcard DNS name that matches every broker's pod."""
     return f"*.{blueprint.service_host(blueprint.headless_service)}"
 
 
 def cluster_bootstrap(blueprint: Blueprint) -> str:
-    """Return the in-cluster bootstrap address. It belongs to a single listener, because protocols may differ."""
+    """Return the one bootstrap address that the status offers to clients inside the Kubernetes cluster.
+
+    It is that of the first ClusterIP listener, or else of the first listener. A list of all listeners would not work,
+    because they may differ in TLS and authentication, and a client uses one protocol for all its bootstrap addresses.
+    """
     for listener in blueprint.listeners:
         if listener.type == CLUSTER_IP:
             return _internal_address(blueprint, listener)
@@ -221,13 +251,13 @@ def command_line_bootstrap(blueprint: Blueprint) -> str:
     return _internal_address(blueprint, min(blueprint.listeners, key=obstacles))
 
 
-def _addresses(
+def _bootstrap_addresses(
     blueprint: Blueprint,
     listener: ClientListener,
     services: Mapping[str, Object],
     advertised: Iterable[Mapping[str, Any]],
 ) -> list[str]:
-    """Return a listener's bootstrap addresses. `advertised` has the result of `_advertised` for each pod."""
+    """Return a listener's bootstrap addresses. `advertised` has the result of `_advertised_addresses_of` for each pod."""
     if listener.type == CLUSTER_IP:
         return [_internal_address(blueprint, listener)]
     if listener.type != NODE_PORT:
@@ -280,7 +310,8 @@ def _broker_hosts(
     if listener.type == CLUSTER_IP:
         return [_pod_wildcard(blueprint)]
     hosts: list[str | None] = []
-    # The Services have their addresses before the pods exist, and the pods wait for the certificate.
+    # The hosts are taken from the Services and not only from the pods. A pod cannot start without its certificate, but a
+    # load balancer gets its address before the pod exists.
     for broker_id in blueprint.broker_ids:
         service = services.get(broker_service_name(blueprint, listener, broker_id), {})
         hosts.append(balancer_host(service))
@@ -300,7 +331,7 @@ def _internal_address(blueprint: Blueprint, listener: ClientListener) -> str:
     return f"{blueprint.bootstrap_service}.{blueprint.namespace}.svc:{listener.port}"
 
 
-def _advertised(pod: Object) -> Mapping[str, Any]:
+def _advertised_addresses_of(pod: Object) -> Mapping[str, Any]:
     """Return the external addresses in the pod's placement annotation, by listener name."""
     text = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_PLACEMENT, "{}")
     try:

@@ -105,7 +105,7 @@ def test_a_cluster_that_is_applied_again_with_fewer_brokers_loses_nothing() -> N
 def test_no_other_code_removes_pods_volumes_or_stateful_sets() -> None:
     """Whoever adds a call here says why no record goes with it."""
     known = {
-        "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
+        "deletion._delete_all_of_kind": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
         "handlers.delete": "the same",
         "issuer.issue_certificates": "applies only a ConfigMap",
         "resources._apply_stateful_set": "as many places as `broker_count` says",
