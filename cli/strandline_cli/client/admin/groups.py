@@ -1,4 +1,18 @@
-"""The types that describe groups, and the requests for consumer groups: state, members, committed offsets and lag."""
+"""Reads and changes consumer groups, and computes their lag, for the commands that show or reset groups.
+
+The types in this module describe both consumer groups and share groups. The requests for share groups are in
+`share_groups`, and `all_groups` chooses the right requests for each group.
+
+Brokers do not report the *lag* of a consumer group, which is the number of records that the group has yet to read. This
+module computes the lag in three steps:
+
+1. Find the group's *position* in each partition. The position is the committed offset, or 0 if the partition is
+   assigned to a member that has not committed yet.
+2. Read the end offset of each partition.
+3. Count the records between the position and the end, with `client.counting`.
+
+Most requests go through librdkafka's admin client. Those that librdkafka lacks go through `ProtocolAdmin`.
+"""
 
 from __future__ import annotations
 
@@ -24,19 +38,23 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 SHARE: Final = "share"
+"""The type of a share group."""
 DEAD: Final = "dead"
 """The state of a group that does not exist."""
 _NO_OFFSET: Final = -1001
 """librdkafka's offset for a partition in which the group has not committed."""
 _LIST_TIMEOUT_S: Final = 5.0
+"""How long `list_other_groups` waits for each broker."""
 Offsets = dict[Partition, int]
+"""An offset for each partition, such as `{("orders", 0): 42}`."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupListing:
-    """A group as ListGroups reports it.
+    """A group as ListGroups reports it, without members or offsets.
 
-    `type` is `classic`, `consumer` or `unknown` for a consumer group, or else the protocol: `share`, `connect`.
+    A consumer group has the `type` `classic` or `consumer`, after its rebalance protocol, or `unknown` if the broker
+    does not report types. Any other group has its protocol as the type, such as `share` or `connect`.
     """
 
     name: str
@@ -57,6 +75,7 @@ class Member:
     client_id: str
     host: str
     instance_id: str | None
+    """The `group.instance.id` of a static member, or None for any other member."""
     partitions: list[Partition]
 
 
@@ -66,8 +85,11 @@ class Group:
 
     name: str
     type: str
+    """As in `GroupListing`."""
     state: str
+    """Kafka's name for the state, in lower-case words, such as `stable` or `preparing rebalance`."""
     coordinator: int | None
+    """The id of the broker that coordinates the group, or None if it is unknown."""
     assignor: str
     members: list[Member]
 
@@ -82,17 +104,22 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class PartitionLag:
-    """A group's progress in a partition. `end` and `lag` are None if it is offline or hidden from the user.
+    """A group's progress in one partition, which is one row of `strandline groups describe`.
 
-    For a share group, `committed` is the start offset.
+    This module fills in the fields up to `members`. The later fields need other requests, so `losses.with_losses` adds
+    them.
     """
 
     topic: str
     partition: int
     committed: int | None
+    """The committed offset, or the start offset of a share group. None if the group has no offset in the partition."""
     end: int | None
+    """The partition's end offset, or None if the partition is offline or the user may not describe its topic."""
     lag: int | None
+    """The number of records that the group has yet to read, or None if that is unknown."""
     members: list[Member]
+    """The members to which the partition is assigned."""
     lost: int | None = None
     """The records that were deleted before the group read them, or None if that is unknown."""
     skipped: int | None = None
@@ -107,7 +134,7 @@ def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]
     """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
     listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
     listings = {
-        listing.group_id: GroupListing(listing.group_id, _type(listing), _state(listing))
+        listing.group_id: GroupListing(listing.group_id, _type_name(listing), _state_name(listing))
         for listing in listed.valid
     }
     return listings, [explain(error) for error in listed.errors]
@@ -124,6 +151,7 @@ def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], li
             errors.append(f"broker {broker_id}: {error.message}")
             continue
         for group in response.groups:
+            # Consumer groups have the protocol `consumer` or no protocol, and `list_groups` already returns them.
             if group.protocol_type not in ("", "consumer"):
                 kafka_state = getattr(group, "group_state", "") or "unknown"
                 # `PreparingRebalance` becomes `preparing rebalance`.
@@ -135,17 +163,24 @@ def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], li
 def describe_groups(
     admin: AdminClient, names: Collection[str], *, skip_failed: bool = False
 ) -> dict[str, Group]:
-    """Return groups by name. A group that does not exist has the state DEAD, and so has a share group.
+    """Return the state and the members of consumer groups, by name.
 
-    `skip_failed` omits a group whose coordinator is unavailable, or that the user may list but not describe.
+    A group that does not exist is returned with the state DEAD. So is a share group, because librdkafka cannot describe
+    it.
+
+    A request fails if the group's coordinator is unavailable, or if the user may list the group but not describe it.
+    The failure raises ClickException, unless `skip_failed` is set, which omits the group from the result.
     """
     if not names:
         return {}
     futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S)
-    return {name: _group(result) for name, result in _results(futures, skip_failed=skip_failed).items()}
+    return {
+        name: _group_from_description(result)
+        for name, result in _wait_for_results(futures, skip_failed=skip_failed).items()
+    }
 
 
-def _results(futures: Mapping[str, Future[Any]], *, skip_failed: bool) -> dict[str, Any]:
+def _wait_for_results(futures: Mapping[str, Future[Any]], *, skip_failed: bool) -> dict[str, Any]:
     """Wait for the request of each group. A failure raises ClickException, or with `skip_failed` omits the group."""
     results = {}
     for name, future in futures.items():
@@ -158,7 +193,7 @@ def _results(futures: Mapping[str, Future[Any]], *, skip_failed: bool) -> dict[s
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
-    """Return the error for a group that does not exist."""
+    """Return the error for a group that does not exist. The message suggests a similar name from `known`."""
     from strandline_cluster.validation.schema import did_you_mean
 
     return click.ClickException(
@@ -178,7 +213,7 @@ def committed_offsets(
         for name in names
     }
     offsets_by_group = {}
-    for name, result in _results(futures, skip_failed=skip_failed).items():
+    for name, result in _wait_for_results(futures, skip_failed=skip_failed).items():
         offsets_by_group[name] = {
             (partition.topic, partition.partition): partition.offset
             for partition in result.topic_partitions
@@ -188,11 +223,11 @@ def committed_offsets(
 
 
 def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
-    """Commit offsets for a group without members."""
+    """Commit offsets on behalf of a group. The coordinator accepts this only while the group has no members."""
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 
-    moved = [TopicPartition(*partition, offset) for partition, offset in offsets.items()]
-    futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(name, moved)])
+    new_offsets = [TopicPartition(*partition, offset) for partition, offset in offsets.items()]
+    futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(name, new_offsets)])
     for result in result_of(futures[name]).topic_partitions:
         if result.error:
             raise click.ClickException(f"{result.topic}-{result.partition}: {explain(result.error)}")
@@ -213,25 +248,27 @@ def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partiti
 def group_lags(
     target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
 ) -> dict[str, list[PartitionLag]]:
-    """Like `partition_lags`, for many groups and only in `topics`, if these are given.
+    """Return the progress of many groups, by group name. If `topics` is given, other topics are ignored.
 
-    A group is omitted if its offsets cannot be read. A topic is omitted if the group's offsets in it are a copier's.
+    Unlike repeated calls of `partition_lags`, this reads the end offsets and counts the records once for all groups. A
+    group is omitted if its offsets cannot be read. Offsets that only store the progress of a mirror are omitted too
+    (see `_without_copier_offsets`).
     """
     committed = committed_offsets(admin, groups, skip_failed=True)
-    by_group = {}
+    positions_by_group = {}
     for name, offsets in committed.items():
-        by_group[name] = {
+        positions_by_group[name] = {
             partition: offset
-            for partition, offset in _read_positions(groups[name], offsets).items()
+            for partition, offset in _lag_positions(groups[name], offsets).items()
             if topics is None or partition[0] in topics
         }
-    by_group = _without_copiers(admin, groups, by_group)
-    positions = {position for offsets in by_group.values() for position in offsets.items()}
+    positions_by_group = _without_copier_offsets(admin, groups, positions_by_group)
+    positions = {position for offsets in positions_by_group.values() for position in offsets.items()}
     ends = end_offsets(admin, {partition for partition, _ in positions})
     lag_by_position = lags(target, admin, positions, ends)
     return {
-        name: _rows(groups[name], committed[name], offsets, ends, lag_by_position)
-        for name, offsets in by_group.items()
+        name: _build_lag_rows(groups[name], committed[name], offsets, ends, lag_by_position)
+        for name, offsets in positions_by_group.items()
     }
 
 
@@ -243,20 +280,22 @@ def total_lag(parts: Collection[int | None]) -> int | None:
 def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
     committed = committed_offsets(admin, [group.name])[group.name]
-    positions = _read_positions(group, committed)
+    positions = _lag_positions(group, committed)
     ends = end_offsets(admin, positions)
-    consumed = _without_copiers(admin, {group.name: group}, {group.name: positions})[group.name]
+    consumed = _without_copier_offsets(admin, {group.name: group}, {group.name: positions})[group.name]
+    # The offsets of a mirror's copier keep their rows, but no lag is computed for them.
     lag_by_position = lags(target, admin, consumed.items(), ends)
-    return _rows(group, committed, positions, ends, lag_by_position)
+    return _build_lag_rows(group, committed, positions, ends, lag_by_position)
 
 
-def _rows(
+def _build_lag_rows(
     group: Group,
     committed: Offsets,
     positions: Offsets,
     ends: Offsets,
     lag_by_position: Mapping[tuple[Partition, int], int],
 ) -> list[PartitionLag]:
+    """Return a row for each partition in `positions`, in order. A value that a mapping lacks becomes None."""
     readers = group.members_by_partition()
     return [
         PartitionLag(
@@ -270,7 +309,7 @@ def _rows(
     ]
 
 
-def _read_positions(group: Group, committed: Offsets) -> Offsets:
+def _lag_positions(group: Group, committed: Offsets) -> Offsets:
     """Return the offsets that lag is measured from.
 
     An assigned partition without a committed offset counts from its beginning. Otherwise a consumer that is stuck on its
@@ -279,20 +318,28 @@ def _read_positions(group: Group, committed: Offsets) -> Offsets:
     return {partition: 0 for member in group.members for partition in member.partitions} | committed
 
 
-def _without_copiers(
-    admin: AdminClient, groups: Mapping[str, Group], by_group: Mapping[str, Offsets]
+def _without_copier_offsets(
+    admin: AdminClient, groups: Mapping[str, Group], positions_by_group: Mapping[str, Offsets]
 ) -> dict[str, Offsets]:
-    """Remove the offsets that a copier has stored. They stay at the promotion, so their lag would grow forever."""
-    # Pairs of a group and a topic. The group has no members, and its name is that of the topic's copier.
+    """Return each group's positions without those that only store the progress of a mirror.
+
+    A mirrored topic is a copy of a topic in another cluster. The process that copies the records, the *copier*, stores
+    its progress as the committed offsets of groups with reserved names, such as `orders.mirror`. These offsets stop
+    moving once the topic is promoted to accept producers, so their lag would grow forever although no consumer is
+    behind.
+    """
+    # An application may use a reserved name too. The offsets of a group in a topic are therefore a copier's only if the
+    # name matches, the group has no members, and the topic is mirrored. The last test needs a request, so the first two
+    # select the candidates.
     candidates = set()
-    for name, offsets in by_group.items():
+    for name, offsets in positions_by_group.items():
         for topic, _ in offsets:
             if is_copier_group_of(name, topic) and not groups[name].members:
                 candidates.add((name, topic))
     mirrored = admin_topics.mirrored_topics(admin, {topic for _, topic in candidates})
     copier_pairs = {(name, topic) for name, topic in candidates if topic in mirrored}
     remaining = {}
-    for name, offsets in by_group.items():
+    for name, offsets in positions_by_group.items():
         remaining[name] = {
             (topic, number): offset
             for (topic, number), offset in offsets.items()
@@ -303,7 +350,8 @@ def _without_copiers(
 
 def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
     """Return the end offsets of the partitions that the user may describe and whose leaders respond."""
-    # A list of all topics omits hidden topics without a denial.
+    # Request all topics, because the broker then omits those that the user may not describe. A request by name would be
+    # denied.
     topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}
     online = []
     for topic, number in partitions:
@@ -314,7 +362,8 @@ def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offset
     return known_offsets(admin, online, "latest")
 
 
-def _group(description: Any) -> Group:
+def _group_from_description(description: Any) -> Group:
+    """Convert librdkafka's description of a consumer group."""
     members = [
         Member(
             member.member_id,
@@ -328,21 +377,21 @@ def _group(description: Any) -> Group:
     coordinator = description.coordinator.id if description.coordinator else None
     return Group(
         description.group_id,
-        _type(description),
-        _state(description),
+        _type_name(description),
+        _state_name(description),
         coordinator,
         description.partition_assignor,
         members,
     )
 
 
-def _state(group: Any) -> str:
+def _state_name(group: Any) -> str:
     # librdkafka has no names for Assigning and Reconciling, the two states in which a consumer group rebalances.
-    if group.state.name == "UNKNOWN" and _type(group) == "consumer":
+    if group.state.name == "UNKNOWN" and _type_name(group) == "consumer":
         return "reconciling"
     return str(group.state.name).lower().replace("_", " ")
 
 
-def _type(group: Any) -> str:
+def _type_name(group: Any) -> str:
     # The attribute is missing if the broker does not report types.
     return str(group.type.name).lower() if getattr(group, "type", None) else "unknown"

@@ -1,7 +1,19 @@
-"""Finds the records that left a group's lag without being processed: lost, skipped and failed ones.
+"""Finds the records that a group has passed without processing them, so that a lag of 0 does not hide a problem.
 
-Strandline's brokers keep these counts, and report them through DescribeConfigs. With other brokers, a loss is visible only
-while the group's offset is below the log start. Otherwise the counts are unknown.
+There are three kinds of such records:
+
+- A *lost* record was deleted, for example by retention, before the group read it.
+- A *skipped* record still existed when the consumers of a consumer group jumped over it. A reset can recover it.
+- A *failed* record is one that a share group gave up on. It was dropped, or written to a dead-letter topic.
+
+Kafka's protocol has no request for these counts, so Strandline's brokers report them as configs of the group, through
+DescribeConfigs. A config with the bare key shows that the broker reports this count, and further configs have the count
+of each partition. For example, `strandline.lost.orders-0=12` means that 12 records of orders-0 were lost. The
+coordinator has all counts of a consumer group. The counts of a share group are spread over the brokers that have led
+its partitions.
+
+Other brokers, such as Kafka's, keep no counts. A loss is then visible only while the group's offset is below the log
+start, and otherwise the counts are unknown.
 """
 
 from __future__ import annotations
@@ -33,12 +45,19 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 _GROUP_RESOURCE: Final = 32
+"""The resource type of a group in DescribeConfigs."""
 _GROUPS_PER_REQUEST: Final = 500
 _TIMEOUT_S: Final = 8.0
 _COORDINATOR_KEYS: Final = (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY, SKIPPED_END_KEY)
+"""The counts of a consumer group. A request for the first key returns all of them."""
 _SHARE_KEYS: Final = (SHARE_LOST_KEY, SHARE_DROPPED_KEY, SHARE_DEAD_LETTERS_KEY)
+"""The counts of a share group. A request for the first key returns all of them."""
 _Counts = dict[str, dict[Partition, int | None]]
-"""A group's counts by key, then by partition. An omitted key and None mean unknown, and an omitted partition means 0."""
+"""The counts that one broker reports for a group, by config key and then by partition.
+
+If a key is absent, the broker does not report that count. If a partition is absent, its count is 0. If the value of a
+partition is None, the broker does not know the count.
+"""
 _ShareCounts = dict[str, Counter[Partition]]
 """Like `_Counts`, summed over all brokers."""
 
@@ -50,12 +69,15 @@ def with_losses(
     progress: Mapping[str, list[PartitionLag]],
 ) -> dict[str, list[PartitionLag]]:
     """Return each group's progress with `lost`, `skipped`, `recover_from` and `failed` filled in."""
-    reading = [groups[name] for name, rows in progress.items() if rows]
-    consumer_counts = _coordinator_counts(protocol, [group for group in reading if group.type != SHARE])
-    share_counts = _share_counts(protocol, [group.name for group in reading if group.type == SHARE])
+    groups_with_rows = [groups[name] for name, rows in progress.items() if rows]
+    consumer_counts = _coordinator_counts(
+        protocol, [group for group in groups_with_rows if group.type != SHARE]
+    )
+    share_counts = _share_counts(protocol, [group.name for group in groups_with_rows if group.type == SHARE])
     needs_log_start: set[Partition] = set()
     for name, rows in progress.items():
-        # A coordinator's count of lost records is complete. The log start then only limits the recovery of skipped ones.
+        # Log starts cost a request, so read them only where they matter. A coordinator's count of lost records is
+        # already complete. Its group needs the log start only to tell whether skipped records can still be recovered.
         if name in consumer_counts and not consumer_counts[name].get(SKIPPED_KEY):
             continue
         needs_log_start.update((row.topic, row.partition) for row in rows if row.end is not None)
@@ -68,13 +90,17 @@ def with_losses(
         if name in share_counts:
             return _with_share_counts(row, share_counts[name], log_start)
         # Without the brokers' counts, an earlier loss cannot be ruled out, so 0 becomes unknown.
-        return replace(row, lost=_overtaken_by(row, log_start) or None)
+        return replace(row, lost=_offsets_below_log_start(row, log_start) or None)
 
     return {name: [fill(name, row) for row in rows] for name, rows in progress.items()}
 
 
 def total_lost(counts: Iterable[int | None]) -> int | None:
-    """Return the sum of counts. An unknown count neither hides a known loss nor becomes zero."""
+    """Return the sum of counts in which None means unknown.
+
+    A known loss is reported even if other counts are unknown, so `[3, None]` gives 3. But `[0, None]` gives None,
+    because 0 would claim that nothing was lost.
+    """
     counts = list(counts)
     known_total = sum(count for count in counts if count is not None)
     if known_total == 0 and None in counts:
@@ -92,37 +118,43 @@ def total_failed(counts: Iterable[FailedRecords | None]) -> FailedRecords | None
     return total
 
 
-def _overtaken_by(row: PartitionLag, log_start: int | None) -> int | None:
-    """Return how far the log start is after the group's offset, or None if that is unknown."""
+def _offsets_below_log_start(row: PartitionLag, log_start: int | None) -> int | None:
+    """Return how many offsets between the group's offset and the log start were deleted, or None if that is unknown."""
     if log_start is None or row.lag is None:
         return None
     return 0 if row.committed is None else max(0, log_start - row.committed)
 
 
 def _with_coordinator_counts(row: PartitionLag, counts: _Counts, log_start: int | None) -> PartitionLag:
+    """Return the row of a consumer group with the counts that its coordinator has reported."""
     partition = row.topic, row.partition
     row = replace(row, lost=counts[LOST_KEY].get(partition, 0))
+    # A coordinator that reports only the lost records leaves the skipped ones unknown.
     if any(key not in counts for key in _COORDINATOR_KEYS):
         return row
     skipped = counts[SKIPPED_KEY].get(partition, 0)
+    # The skipped records lie between two offsets. Only those at or after the log start can still be recovered.
     start = max(counts[SKIPPED_START_KEY].get(partition) or 0, log_start or 0)
     end = counts[SKIPPED_END_KEY].get(partition) or 0
     return replace(row, skipped=skipped, recover_from=start if skipped and start < end else None)
 
 
 def _with_share_counts(row: PartitionLag, counts: _ShareCounts, log_start: int | None) -> PartitionLag:
+    """Return the row of a share group with the sums of all brokers' counts."""
     partition = row.topic, row.partition
-    overtaken = _overtaken_by(row, log_start)
-    if SHARE_LOST_KEY in counts and overtaken is not None:
-        row = replace(row, lost=counts[SHARE_LOST_KEY][partition] + overtaken)
+    # A broker counts deleted records only once the group has passed them. Deleted records that the group has not
+    # reached yet are lost too, so they are added here.
+    pending_loss = _offsets_below_log_start(row, log_start)
+    if SHARE_LOST_KEY in counts and pending_loss is not None:
+        row = replace(row, lost=counts[SHARE_LOST_KEY][partition] + pending_loss)
     else:
-        row = replace(row, lost=overtaken or None)
+        row = replace(row, lost=pending_loss or None)
     if SHARE_DROPPED_KEY in counts and SHARE_DEAD_LETTERS_KEY in counts:
         failed = FailedRecords(
             counts[SHARE_DROPPED_KEY][partition], counts[SHARE_DEAD_LETTERS_KEY][partition]
         )
         row = replace(row, failed=failed)
-    # A share group continues at the log start, so it never jumps.
+    # After a deletion, a share group continues at the log start, so it never skips records that still exist.
     return replace(row, skipped=0)
 
 
@@ -139,7 +171,11 @@ def _coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dic
 
 
 def _share_counts(protocol: ProtocolAdmin, names: Sequence[str]) -> dict[str, _ShareCounts]:
-    """Sum what all brokers counted while they led a partition. A key is omitted unless every broker reports it."""
+    """Return the counts of share groups, summed over all brokers.
+
+    Each broker counts only what happened while it led a partition. A sum without one broker could be too low, so a key
+    is omitted, and its count is unknown, unless every broker reports the key.
+    """
     totals: dict[str, _ShareCounts] = {name: {key: Counter() for key in _SHARE_KEYS} for name in names}
     if not names:
         return totals
@@ -158,7 +194,11 @@ def _share_counts(protocol: ProtocolAdmin, names: Sequence[str]) -> dict[str, _S
 def _request_counts(
     protocol: ProtocolAdmin, broker_id: int, names: Sequence[str], keys: Sequence[str]
 ) -> dict[str, _Counts]:
-    """Return the counts that a broker reports. The request names the first key, and the response adds the others."""
+    """Return the counts that one broker reports for the named groups, by group name.
+
+    The request names only the first of `keys`, because the broker adds the others to its response. If a request fails,
+    the groups that have not been read yet are omitted, and nothing is raised.
+    """
     counts: dict[str, _Counts] = {}
     with contextlib.suppress(click.ClickException):
         for start in range(0, len(names), _GROUPS_PER_REQUEST):

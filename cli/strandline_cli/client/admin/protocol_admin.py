@@ -1,6 +1,20 @@
-"""Blocking admin requests through Strandline's own client, for the calls that librdkafka lacks.
+"""Sends the admin requests that librdkafka lacks, such as those for share groups, quotas and transactions.
 
-Request bodies and responses have the form that `strandline_broker.wire.cold` describes.
+Strandline's own Kafka client (`client.protocol`) can send these requests, but it is asynchronous and does not retry.
+Commands are ordinary blocking code. `ProtocolAdmin` connects the two: it runs the client on a private event loop for
+the duration of each call, retries temporary errors, and turns failures into ClickException.
+
+    with connect(target) as admin:
+        response = admin.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
+        check(response)
+
+A request body is a dict of fields, and a response is an object with one attribute per field (see
+`strandline_broker.wire.cold`). Sending does not raise for the error codes inside a response, so the caller uses
+`check`.
+
+Some requests must go to a partition's leader or to a coordinator, and these roles can move to another broker at any
+time. For such a request, pass `ProtocolAdmin.retrying` a function that finds the broker, calls
+`ProtocolAdmin.send_once` and checks the response. Each retry then finds the broker again.
 """
 
 from __future__ import annotations
@@ -29,8 +43,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _RETRY_S: Final = 0.2
+"""The pause between two attempts."""
 _BATCHED_COORDINATORS_VERSION: Final = 4
+"""The first version of FindCoordinator that accepts several keys in one request (KIP-699)."""
 _KEYS_PER_REQUEST: Final = 1000
+"""The most group ids or transactional ids in one FindCoordinator request."""
 # The versions of each API that this client can send.
 _VERSIONS: Final = {
     ApiKey.METADATA: range(4, 13),
@@ -59,6 +76,7 @@ _VERSIONS: Final = {
 _COORDINATOR_MOVING: Final = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
+"""The errors that occur while a group or a transactional id changes its coordinator."""
 RETRIABLE: Final = _COORDINATOR_MOVING | {
     ErrorCode.CONCURRENT_TRANSACTIONS,
     ErrorCode.KAFKA_STORAGE_ERROR,
@@ -71,6 +89,7 @@ RETRIABLE: Final = _COORDINATOR_MOVING | {
     ErrorCode.REQUEST_TIMED_OUT,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
 }
+"""The errors that usually end without the user's help, so that `ProtocolAdmin.retrying` tries again."""
 
 
 class KeyType(IntEnum):
@@ -81,20 +100,23 @@ class KeyType(IntEnum):
 
 
 class BrokerError(click.ClickException):
-    """A broker rejected a request."""
+    """A broker rejected a request with the error `code`. If the remedy is known, the message ends with advice."""
 
     def __init__(self, code: ErrorCode, message: str) -> None:
-        step = denials.advice(code.name, message)
-        super().__init__(f"{message.rstrip('.')}; {step}" if step else message.rstrip("."))
+        advice = denials.advice(code.name, message)
+        super().__init__(f"{message.rstrip('.')}; {advice}" if advice else message.rstrip("."))
         self.code = code
 
 
 class UnsupportedSettingError(click.ClickException):
-    """The client cannot apply a setting that librdkafka accepts."""
+    """Strandline's own client cannot apply a client setting that librdkafka accepts, such as Kerberos."""
 
 
 class ProtocolAdmin:
-    """A thread-safe client that connects on first use. All methods raise ClickException."""
+    """A blocking admin client that connects on first use. Its requests raise ClickException.
+
+    Several threads may share the client. A lock lets only one of them run the event loop, so their requests take turns.
+    """
 
     def __init__(self, target: Target) -> None:
         import asyncio  # It is slow to load, and most commands need only librdkafka.
@@ -104,15 +126,21 @@ class ProtocolAdmin:
         # With a factory, the runner does not make its loop the thread's current one.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._router: Router | None = None
-        self._resources = contextlib.ExitStack()
-        weakref.finalize(self, self._resources.close)
+        """None until the first request."""
+        self._cleanup = contextlib.ExitStack()
+        """Closes the connections and the event loop, in `close` or when this object is garbage-collected."""
+        weakref.finalize(self, self._cleanup.close)
 
     def close(self) -> None:
         """Close the connections, if there are any."""
-        self._resources.close()
+        self._cleanup.close()
 
     def retrying(self, attempt: Callable[[], T]) -> T:
-        """Call a function until it ends without a temporary error, for at most `TIMEOUT_S`."""
+        """Call `attempt` until it succeeds, and return its result.
+
+        A missing response and the errors in `RETRIABLE` are retried for up to `TIMEOUT_S`, and then raised. Any other
+        error is raised at once. After a failure, requests that any broker can serve go to another broker.
+        """
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             try:
@@ -126,7 +154,10 @@ class ProtocolAdmin:
             time.sleep(_RETRY_S)
 
     def send(self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None) -> Any:
-        """Send a request to a broker, or to any broker, until a response arrives. The caller checks its error codes."""
+        """Send a request, and return the response. The request is repeated if no response arrives.
+
+        If `broker_id` is None, any broker may serve the request. The caller checks the error codes in the response.
+        """
         return self.retrying(lambda: self.send_once(api, body, broker_id))
 
     def send_once(
@@ -137,7 +168,8 @@ class ProtocolAdmin:
         async def exchange(router: Router) -> Any:
             if broker_id is not None:
                 address = router.brokers.get(broker_id)
-                # A broker may have another address after a restart.
+                # A new broker is not known yet, and a restarted broker may have another address. In both cases, fresh
+                # metadata has the address.
                 if address is None or router.connections.failed_recently(address):
                     await _read_metadata(router, ())
                 if broker_id not in router.brokers:
@@ -155,7 +187,9 @@ class ProtocolAdmin:
     ) -> tuple[int, Any]:
         """Send a request to a group's coordinator, and return the coordinator's id and `select(response)`.
 
-        The request is retried while the selected part of the response reports that the coordinator is moving.
+        Some APIs report errors at the top of the response, and others in an entry for each group. `select` returns the
+        part that has this group's error code. The request is retried while that code means that the coordinator is
+        moving. The caller checks for all other errors.
         """
 
         def attempt() -> tuple[int, Any]:
@@ -178,14 +212,19 @@ class ProtocolAdmin:
         return sorted(broker.node_id for broker in metadata.brokers)
 
     def by_coordinator(self, keys: Collection[str], key_type: KeyType) -> dict[int, list[str]]:
-        """Group the ids of groups or transactions by their coordinator's id. Call this inside `retrying`."""
+        """Return group ids or transactional ids, grouped by the id of the broker that coordinates them.
+
+        This raises a retriable error while a coordinator is unavailable, so call it inside `retrying`.
+        """
         is_batched = self.supports(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION)
         batch_size = _KEYS_PER_REQUEST if is_batched else 1
         names = sorted(set(keys))
         coordinators: dict[str, int] = {}
         for start in range(0, len(names), batch_size):
             batch = names[start : start + batch_size]
-            # Older versions have one `key`, and their response is the only row. Newer ones have lists of both.
+            # The body has the fields of both forms, and the encoder uses those of the negotiated version. Older
+            # versions take one `key`, and the response itself describes its coordinator. Newer versions take
+            # `coordinator_keys`, and the response has a row for each key.
             body = {"key_type": key_type, "key": batch[0], "coordinator_keys": batch}
             response = self.send_once(ApiKey.FIND_COORDINATOR, body)
             for row in getattr(response, "coordinators", [response]):
@@ -199,7 +238,11 @@ class ProtocolAdmin:
         return grouped
 
     def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
-        """Group partition numbers by their leader's id and their topic. Call this inside `retrying`."""
+        """Return partitions grouped by leader and then by topic, such as `{1: {"orders": [0, 3]}}` for broker 1.
+
+        This raises a retriable error while a partition has no leader, so call it inside `retrying` to wait for an
+        election.
+        """
         topic_names = {name for name, _ in partitions}
         metadata = self._run(lambda router: _read_metadata(router, topic_names))
         leaders: dict[Partition, int] = {}
@@ -215,7 +258,7 @@ class ProtocolAdmin:
         return grouped
 
     def _run(self, exchange: Callable[[Router], Awaitable[T]], timeout_s: float = TIMEOUT_S) -> T:
-        """Run a coroutine function on the client's event loop, and map the client's exceptions."""
+        """Run `exchange` on the private event loop until it ends, and convert its failures to ClickException."""
         import asyncio
 
         async def run(router: Router) -> T:
@@ -223,6 +266,7 @@ class ProtocolAdmin:
             await asyncio.sleep(0)
             router.connections.expire()
             try:
+                # This only loads the settings and contacts no broker, so a failure here is not a broker's.
                 await router.connections.bootstrap()
             except RequestError as error:
                 raise UnsupportedSettingError(str(error)) from None
@@ -260,12 +304,13 @@ class ProtocolAdmin:
         connections = Connections(
             "cluster", lambda: endpoint, LocalNetwork(), SystemClock(), random.SystemRandom()
         )
-        self._resources.callback(self._runner.get_loop().close)
-        self._resources.callback(connections.close)
+        self._cleanup.callback(self._runner.get_loop().close)
+        self._cleanup.callback(connections.close)
         return Router("cluster", connections, _VERSIONS)
 
 
 async def _read_metadata(router: Router, topics: Collection[str]) -> Any:
+    """Return the metadata of these topics, and update the router's broker addresses. No topics means only the brokers."""
     body = {"topics": [{"name": name} for name in sorted(topics)], "allow_auto_topic_creation": False}
     metadata = await router.send(ApiKey.METADATA, body)
     if not metadata.brokers:
@@ -278,6 +323,7 @@ async def _read_metadata(router: Router, topics: Collection[str]) -> Any:
 def connect(target: Target) -> Iterator[ProtocolAdmin]:
     """Yield a connected client, and close it afterwards. Raises ClickException."""
     with contextlib.closing(ProtocolAdmin(target)) as admin:
+        # The client connects on first use. This request reports a wrong address or password before the block starts.
         admin.broker_ids()
         yield admin
 

@@ -1,4 +1,12 @@
-"""Queries and changes client quotas (KIP-546)."""
+"""Queries and changes client quotas (KIP-546), for `strandline quotas`.
+
+A quota limits an *entity*, which is a user, a client id, a combination of the two, or an IP address. Instead of a name,
+an entity can have the *default* of a type, which applies to every name that has no quota of its own:
+
+    {"user": "alice"}                      the user alice
+    {"user": "alice", "client-id": "etl"}  the clients of alice that have the client id etl
+    {"user": None}                         each user without a quota of their own
+"""
 
 from __future__ import annotations
 
@@ -9,7 +17,7 @@ from typing import Any, Final
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 
-# The match types of DescribeClientQuotas.
+# A filter of DescribeClientQuotas selects either the entity with a given name, or the default entity of a type.
 _MATCH_NAME: Final = 0
 _MATCH_DEFAULT: Final = 1
 
@@ -23,21 +31,27 @@ class Quota:
 
     entity: Entity
     limits: Mapping[str, float]
+    """The values by Kafka's names for them, such as `producer_byte_rate`."""
 
 
 def list_quotas(admin: ProtocolAdmin, entity: Entity, *, exact: bool = False) -> list[Quota]:
-    """Return the quotas whose entity includes `entity`, or with `exact` equals it."""
+    """Return the quotas that match `entity`, sorted by entity.
+
+    By default, a quota's entity may have further parts. For example, `{"user": "alice"}` also finds the quotas for
+    alice's client ids, and an empty entity finds all quotas. With `exact`, only the quota of this very entity is
+    returned.
+    """
     components = [
         {"entity_type": kind, "match_type": _MATCH_DEFAULT if name is None else _MATCH_NAME, "match": name}
         for kind, name in entity.items()
     ]
     response = admin.send(ApiKey.DESCRIBE_CLIENT_QUOTAS, {"components": components, "strict": exact})
     check(response)
-    quotas = [_quota(entry) for entry in response.entries or ()]
+    quotas = [_quota_from_entry(entry) for entry in response.entries or ()]
     return sorted(quotas, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
 
 
-def _quota(entry: Any) -> Quota:
+def _quota_from_entry(entry: Any) -> Quota:
     # The reverse order puts `user` before `client-id`.
     names = sorted(((part.entity_type, part.entity_name) for part in entry.entity), reverse=True)
     limits = sorted((limit.key, limit.value) for limit in entry.values)
@@ -45,8 +59,9 @@ def _quota(entry: Any) -> Quota:
 
 
 def alter_quota(admin: ProtocolAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
-    """Set limits of an entity. None removes a limit."""
+    """Set limits of an entity. The value None removes a limit, and a limit that is not named keeps its value."""
     names = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
+    # The protocol needs a value even for a removal, and the broker then ignores the value.
     changes = [{"key": key, "value": value or 0.0, "remove": value is None} for key, value in limits.items()]
     response = admin.send(ApiKey.ALTER_CLIENT_QUOTAS, {"entries": [{"entity": names, "ops": changes}]})
     for result in response.entries:

@@ -1,4 +1,13 @@
-"""Queries and changes share groups (KIP-932). librdkafka's admin client neither lists nor describes them."""
+"""Queries and changes share groups (KIP-932), which librdkafka's admin client neither lists nor describes.
+
+The members of a share group read the same partitions together, and acknowledge each record separately. The group
+therefore has no committed offsets. In each partition it has a *start offset*, before which it has finished with all
+records. For later records, the brokers keep *delivery state*: whether a record is acknowledged, and how often it was
+delivered. A record that still fails after the last permitted delivery is *dropped*, unless the group has a dead-letter
+topic.
+
+Commands use these functions through `all_groups`, which presents share groups and consumer groups in the same way.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +25,9 @@ from strandline_cli.client.positions import Partition
 from strandline_cluster.group_config import DROPPED_PREFIX
 
 _GROUP_RESOURCE = 32
+"""The resource type of a group in DescribeConfigs."""
 _DROPPED_TIMEOUT_S = 5.0
+"""How long `dropped_records` waits for each leader."""
 
 
 class ShareOffset(NamedTuple):
@@ -45,11 +56,11 @@ def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
     check(description)
     members = [
         Member(
-            member.member_id,
-            member.client_id,
-            member.client_host,
-            None,
-            sorted(
+            member_id=member.member_id,
+            client_id=member.client_id,
+            host=member.client_host,
+            instance_id=None,  # Share groups have no static members.
+            partitions=sorted(
                 (topic.topic_name, number)
                 for topic in member.assignment.topic_partitions
                 for number in topic.partitions
@@ -64,6 +75,7 @@ def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
 
 def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffset]:
     """Return a group's progress in each of its partitions that the user may describe."""
+    # None instead of a list of topics requests all topics of the group.
     body = {"groups": [{"group_id": name, "topics": None}]}
     _, group = admin.send_to_coordinator(name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
     check(group)
@@ -74,7 +86,9 @@ def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffse
                 # A partition has an error while its leader or its share coordinator is unavailable.
                 offset = ShareOffset(start=None, lag=None)
             else:
-                offset = ShareOffset(start=_known(row.start_offset), lag=_known(getattr(row, "lag", -1)))
+                offset = ShareOffset(
+                    start=_none_if_negative(row.start_offset), lag=_none_if_negative(getattr(row, "lag", -1))
+                )
             offsets[topic.topic_name, row.partition_index] = offset
     return offsets
 
@@ -82,9 +96,11 @@ def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffse
 def dropped_records(
     admin: ProtocolAdmin, name: str, partitions: Collection[Partition]
 ) -> dict[Partition, int]:
-    """Return how many records a group has dropped since each partition's leader started.
+    """Return how many records a group has dropped in each partition since the partition's leader started.
 
-    Unknown counts are omitted. They need Strandline, available leaders, and DescribeConfigs on the group.
+    Kafka's protocol has no request for these counts, so a Strandline leader reports each as a config of the group, such
+    as `strandline.dropped.orders-0`. A partition is omitted if its count cannot be read: if the broker is not
+    Strandline, a leader is unavailable, or the user lacks the permission DescribeConfigs on the group.
     """
     counts: dict[Partition, int] = {}
     with contextlib.suppress(click.ClickException):
@@ -111,7 +127,10 @@ def dropped_records(
 
 
 def alter_offsets(admin: ProtocolAdmin, name: str, offsets: Offsets) -> None:
-    """Set a group's start offsets and discard its delivery state in these partitions. This may create the group."""
+    """Set a group's start offsets, and discard its delivery state in these partitions.
+
+    If the group does not exist, the coordinator creates it.
+    """
     by_topic: dict[str, list[dict[str, int]]] = {}
     for (topic, number), offset in offsets.items():
         by_topic.setdefault(topic, []).append({"partition_index": number, "start_offset": offset})
@@ -132,13 +151,16 @@ def delete_offsets(admin: ProtocolAdmin, name: str, topic: str) -> None:
     """Delete a group's start offsets and delivery state in a topic."""
     body = {"group_id": name, "topics": [{"topic_name": topic}]}
     _, response = admin.send_to_coordinator(name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body)
+    # The response has one error code for the group, and one for each topic.
     for result in (response, *response.responses):
         check(result)
 
 
 def _only_group(response: Any) -> Any:
+    """Return the group's entry in the response to a request that named one group."""
     return response.groups[0]
 
 
-def _known(value: int) -> int | None:
+def _none_if_negative(value: int) -> int | None:
+    """Return an offset or a lag from a response, in which -1 means unknown."""
     return value if value >= 0 else None

@@ -1,6 +1,10 @@
 """Reads what `strandline describe TOPIC` needs from running brokers. `commands.topic_contents` prints the result.
 
-A topic's *contents* are the offsets, record counts and tiers of its partitions, its retention and its consumers.
+A topic's *contents* are the offsets and record counts of its partitions, its retention settings, the groups that
+consume it, and its *tiers*: which offsets are on the leader's volume, and which are in the bucket of tiered storage.
+
+The description should be useful even if brokers are down or the user lacks permissions. `read_contents` therefore does
+not raise if a request fails. It fills in a `ContentsReport` step by step, and records there why a part is missing.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ if TYPE_CHECKING:
 MAX_TOPICS: Final = 20
 """A description of more topics omits their contents, which cost several requests per topic."""
 _MAX_GROUPS: Final = 1_000
+"""The most groups that are searched for consumers. Kafka cannot list a topic's groups, so each group costs a request."""
 _RETENTION_SETTINGS: Final = (
     "cleanup.policy",
     "retention.ms",
@@ -43,6 +48,7 @@ class PartitionContents:
     last_stable: int | None = None
     """The first offset of the oldest open transaction, or else the end."""
     record_count: int | None = None
+    """Exact for a small partition, and otherwise an upper limit (see `topics.count_records`)."""
     tiers: topics.TierOffsets = field(default_factory=topics.TierOffsets)
 
 
@@ -61,8 +67,11 @@ class TopicContents:
     """The contents of one topic. A field keeps its default if it was not read."""
 
     partitions: dict[int, PartitionContents] = field(default_factory=dict)
+    """By partition number."""
     retention_settings: dict[str, str] | None = None
+    """The values of `_RETENTION_SETTINGS`. None if they were not read, as without the permission DescribeConfigs."""
     consumers: list[ConsumingGroup] | None = None
+    """An empty list means that no consuming group was found. None means that the search did not complete."""
 
 
 @dataclass(slots=True)
@@ -71,6 +80,7 @@ class ContentsReport:
 
     by_topic: dict[str, TopicContents]
     omissions: list[str] = field(default_factory=list)
+    """A message for the user about each part that was left out while the other requests continued."""
     failure: click.ClickException | None = None
     """The error that ended the requests. `by_topic` has what was read before it."""
 
@@ -78,9 +88,13 @@ class ContentsReport:
 def read_contents(
     target: Target, online_partitions: Mapping[str, Collection[int]], admin: AdminClient | None = None
 ) -> ContentsReport:
-    """Read the contents of topics, with a new connection unless `admin` is given.
+    """Read the contents of the topics that are the keys of `online_partitions`.
 
-    `online_partitions` has the partitions of each topic that should have a leader.
+    The values of `online_partitions` are the numbers of the partitions that the caller knows to have a leader. Brokers
+    learn of a new partition after a short delay, so this function first waits until they report these leaders.
+
+    A caller that already has an admin client passes it as `admin`. Otherwise this function connects, and a failure to
+    connect becomes the report's `failure`.
     """
     report = ContentsReport({name: TopicContents() for name in online_partitions})
     try:
@@ -92,16 +106,17 @@ def read_contents(
             return report
         with contextlib.closing(ProtocolAdmin(target)) as protocol:
             topics.wait_for_partitions(admin, online_partitions)
-            _add_partitions(report, target, admin, protocol)
+            _add_partitions_and_retention(report, target, admin, protocol)
             _add_consumers(report, AllGroups(target, admin, protocol))
     except click.ClickException as error:
         report.failure = error
     return report
 
 
-def _add_partitions(
+def _add_partitions_and_retention(
     report: ContentsReport, target: Target, admin: AdminClient, protocol: ProtocolAdmin
 ) -> None:
+    """Fill in `partitions` and `retention_settings` of each topic in the report. Raises ClickException."""
     partitions_by_topic = {name: topics.describe_partitions(admin, name) for name in report.by_topic}
     leaders: dict[Partition, int] = {}
     for name, partitions in partitions_by_topic.items():
@@ -131,6 +146,7 @@ def _add_partitions(
 
 
 def _add_consumers(report: ContentsReport, all_groups: AllGroups) -> None:
+    """Fill in `consumers` of each topic in the report, by reading the offsets of all groups. Raises ClickException."""
     listings, errors = all_groups.list_consuming()
     if len(listings) > _MAX_GROUPS:
         errors.append(f"only the first {_MAX_GROUPS} groups were searched")
@@ -150,4 +166,5 @@ def _add_consumers(report: ContentsReport, all_groups: AllGroups) -> None:
 
 
 def _count_members(group: Group, topic: str) -> int:
+    """Return how many members of the group are assigned at least one partition of the topic."""
     return sum(any(name == topic for name, _ in member.partitions) for member in group.members)

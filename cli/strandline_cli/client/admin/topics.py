@@ -1,7 +1,14 @@
-"""Queries a topic's partitions, offsets, record counts and settings. The callers print the results.
+"""Queries the partitions, offsets, record counts and settings of topics, for the commands that show or change topics.
 
-A partition's *range* is its offsets from the log start to the end. Functions that take a client send requests, and
-convert the responses to the types below. Functions without a client only decide.
+A partition's *range* is its offsets from the log start up to the end. The length of the range can overstate the number
+of records, because transaction markers and compacted records have offsets too. Kafka has no request for the true
+number, so this module reads a short range to count its records, and uses the length as an estimate for a long one.
+
+With tiered storage, a partition's records are in two *tiers*. The newest are on the leader's volume, the older ones are
+in a bucket, and some are in both. `TierOffsets` has the boundaries.
+
+Functions that take an `AdminClient` send their requests through librdkafka. Those that take a `ProtocolAdmin` use
+Strandline's own client, because librdkafka lacks the request.
 """
 
 from __future__ import annotations
@@ -29,10 +36,12 @@ if TYPE_CHECKING:
 
 MAX_COUNTED_OFFSETS: Final = 2_000
 """Records are counted by reading them only in ranges up to this length."""
-# The special timestamps of ListOffsets for tiered storage (KIP-405, KIP-1005).
+# Instead of a time, ListOffsets accepts these values to query tiered storage (KIP-405, KIP-1005). They select the first
+# offset on the leader's volume, and the last offset in the bucket.
 _EARLIEST_LOCAL: Final = -4
 _LATEST_TIERED: Final = -5
 _METADATA_WAIT_S: Final = 5.0
+"""The longest time that `wait_for_partitions` waits, for all topics together."""
 _METADATA_POLL_S: Final = 0.05
 
 
@@ -42,8 +51,10 @@ class PartitionInfo:
 
     partition: int
     leader: int | None
+    """The id of the leading broker, or None if the partition is offline."""
     replicas: list[int]
     isr: list[int]
+    """The ids of the in-sync replicas."""
     start: int | None = None
     end: int | None = None
 
@@ -100,9 +111,11 @@ def _online_numbers(partitions: Iterable[PartitionInfo]) -> set[int]:
 
 
 def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[int]]) -> None:
-    """Wait a few seconds at most until brokers report a leader for these partitions. Raises ClickException.
+    """Wait until the brokers report a leader for the given partition numbers of each topic.
 
-    Brokers learn of a new topic or partition shortly after the cluster store has it.
+    Brokers learn of a new topic or partition shortly after the cluster store has it, so a description directly after a
+    change could miss the partition. After `_METADATA_WAIT_S`, the function returns even if leaders are still missing.
+    Raises ClickException if a request fails.
     """
     deadline = time.monotonic() + _METADATA_WAIT_S
     for topic, numbers in partitions.items():
@@ -148,10 +161,11 @@ def _sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
 
 
 def read_metadata(admin: AdminClient, timeout_s: float) -> Mapping[str, TopicMetadata]:
-    """Return the topics that the user may describe, in preparation for counting. Raises ClickException."""
+    """Return the metadata of the topics that the user may describe, which `topic_ranges` needs. Raises ClickException."""
     from confluent_kafka import KafkaException
 
-    # Counting checks permissions at the controller, with a long timeout, so fail early if the controller is down.
+    # The result is not used. The counting that follows asks the controller for the user's permissions, and would wait
+    # for a long timeout if the controller were down. This request detects that within the caller's timeout.
     result_of(admin.describe_cluster(request_timeout=timeout_s))
     try:
         return admin.list_topics(timeout=timeout_s).topics
@@ -162,9 +176,14 @@ def read_metadata(admin: AdminClient, timeout_s: float) -> Mapping[str, TopicMet
 def topic_ranges(
     admin: AdminClient, metadata: Mapping[str, TopicMetadata], names: Iterable[str], timeout_s: float
 ) -> dict[Partition, range]:
-    """Return the ranges of all partitions of each topic. A topic is omitted if any of its offsets is unknown."""
+    """Return the range of each partition of the named topics.
+
+    If the range of any partition is unknown, its whole topic is omitted, because a sum over the other partitions would
+    look like the topic's total.
+    """
     partitions = _partitions_of_online_topics(metadata, names)
     starts = known_offsets(admin, partitions, "earliest", timeout_s=timeout_s)
+    # Only partitions with a known start are queried, so a partition that has an end has both offsets.
     ends = known_offsets(admin, starts, "latest", timeout_s=timeout_s)
     return _ranges_of_complete_topics(partitions, starts, ends)
 
@@ -172,6 +191,7 @@ def topic_ranges(
 def _partitions_of_online_topics(
     metadata: Mapping[str, TopicMetadata], names: Iterable[str]
 ) -> list[Partition]:
+    """Return the partitions of those topics that exist and have a leader for every partition."""
     online: list[Partition] = []
     for topic in names:
         partitions = metadata[topic].partitions if topic in metadata else {}
@@ -194,11 +214,16 @@ def _ranges_of_complete_topics(
 def count_ranges(
     target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
 ) -> dict[Partition, int]:
-    """Count the records of small ranges by reading them. Other ranges count offsets."""
+    """Return the number of records in each range.
+
+    A range of at most `MAX_COUNTED_OFFSETS` offsets is read, so its count is exact if the user may read the topic. For
+    a longer range, the result is its length, which is an upper limit.
+    """
     counts = {partition: len(offsets) for partition, offsets in ranges.items()}
     small_partitions = [partition for partition, count in counts.items() if count <= MAX_COUNTED_OFFSETS]
     starts = [(partition, ranges[partition].start) for partition in small_partitions]
     ends = {partition: ranges[partition].stop for partition in small_partitions}
+    # The records in a range are the lag that a consumer at the start of the range would have.
     for (partition, _), record_count in lags(target, admin, starts, ends).items():
         counts[partition] = record_count
     return counts
@@ -208,8 +233,8 @@ def tier_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int]) -> dict
     """Return the tiers of each partition. The result is empty for brokers before Kafka 3.9, which cannot report them."""
     if not admin.supports(ApiKey.LIST_OFFSETS):
         return {}
-    volume_starts = _read_offsets(admin, leaders, _EARLIEST_LOCAL)
-    last_uploaded = _read_offsets(admin, leaders, _LATEST_TIERED)
+    volume_starts = _list_special_offsets(admin, leaders, _EARLIEST_LOCAL)
+    last_uploaded = _list_special_offsets(admin, leaders, _LATEST_TIERED)
     bucket_ends = {partition: offset + 1 for partition, offset in last_uploaded.items()}
     return {
         partition: TierOffsets(volume_starts.get(partition), bucket_ends.get(partition))
@@ -217,16 +242,20 @@ def tier_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int]) -> dict
     }
 
 
-def _read_offsets(
+def _list_special_offsets(
     admin: ProtocolAdmin, leaders: Mapping[Partition, int], timestamp: int
 ) -> dict[Partition, int]:
-    """Send ListOffsets with a special timestamp that librdkafka does not support."""
+    """Return each partition's offset for a special timestamp of ListOffsets, which librdkafka does not support.
+
+    A partition is omitted if its leader reports an error or has no such offset, as when nothing is uploaded yet.
+    """
     offsets = {}
     for leader, numbers_by_topic in _group_by_leader(leaders).items():
         requested = []
         for name, numbers in numbers_by_topic.items():
             rows = [{"partition_index": number, "timestamp": timestamp} for number in numbers]
             requested.append({"name": name, "partitions": rows})
+        # The replica id -1 identifies a client, as opposed to a follower.
         response = admin.send(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": requested}, leader)
         for topic in response.topics:
             for row in topic.partitions:
@@ -257,7 +286,7 @@ def local_sizes(
 
 
 def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:
-    """Return a topic's settings by name, or None if the user lacks the permission DescribeConfigs."""
+    """Return a topic's settings, sorted by name, or None if the user lacks the permission DescribeConfigs."""
     return dict(_read_settings(admin, [topic])).get(topic)
 
 
@@ -270,7 +299,10 @@ def describe_values(admin: AdminClient, names: Collection[str]) -> dict[str, dic
 
 
 def mirrored_topics(admin: AdminClient, names: Collection[str]) -> set[str]:
-    """Return the topics that are known to have `mirror.source`. That needs the permission DescribeConfigs."""
+    """Return those of the topics that are copies of a topic in another cluster, which the setting `mirror.source` shows.
+
+    A topic whose settings cannot be read, as without the permission DescribeConfigs, is treated as not mirrored.
+    """
     mirrored = set()
     with contextlib.suppress(click.ClickException):
         for topic, settings in _read_settings(admin, names):

@@ -1,8 +1,14 @@
-"""Queries and aborts transactions (KIP-664).
+"""Queries and aborts transactions (KIP-664), for `strandline transactions`.
 
-A transaction is known in two places. Its coordinator has the state of the transactional id (`Transaction`), and each
-partition's leader has the first offset that the transaction wrote there (`OpenWrite`). A write *hangs* if its leader
-reports it as open, but no coordinator will complete it.
+An open transaction blocks the `read_committed` consumers of its partitions, so an administrator must be able to find
+and end it. A transaction is known in two places. Its coordinator has the state of the transactional id (`Transaction`).
+The leader of each partition has the first offset that the transaction wrote there (`OpenWrite`). A write *hangs* if its
+leader reports it as open, but no coordinator knows of it, so that nothing will ever complete it.
+
+There are therefore two ways to abort:
+
+- If the coordinator knows the transaction, call `begin_abort` and then `fence`. This ends it in all its partitions.
+- If a write hangs, `abort_write` ends it in its one partition.
 """
 
 from __future__ import annotations
@@ -32,9 +38,12 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
+"""The coordinator's states in which a transaction may still be open in its partitions."""
 _STATE_TOPIC: Final = "__transaction_state"
+"""The internal topic of the coordinators. The leader of each of its partitions coordinates some transactional ids."""
 _ABORTED_STATES: Final = ("PrepareAbort", "CompleteAbort")
 _RETRY_S: Final = 0.05
+"""How long `begin_abort` pauses before it reads the transaction's state again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,21 +55,26 @@ class Transaction:
     producer_id: int
     producer_epoch: int
     coordinator: int
+    """The id of the coordinating broker."""
     timeout_ms: int
     start_ms: int | None
     partitions: list[Partition]
+    """The partitions that the producer has added to the current transaction."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class OpenWrite:
-    """An open transaction as a partition's leader reports it. It hangs if `transactional_id` is None."""
+    """An open transaction in one partition, as the partition's leader reports it."""
 
     partition: Partition
     start_offset: int
+    """The offset of the transaction's first record in the partition."""
     producer_id: int
     producer_epoch: int
     coordinator_epoch: int
+    """The epoch of the coordinator that wrote this producer's last marker to the partition, or -1 if there is none."""
     transactional_id: str | None = None
+    """Leaders do not report this, so `open_writes` adds it from the coordinators. If it remains None, the write hangs."""
 
 
 def list_ids(admin: ProtocolAdmin, producer_ids: Collection[int] = ()) -> list[str]:
@@ -82,12 +96,13 @@ def list_ids(admin: ProtocolAdmin, producer_ids: Collection[int] = ()) -> list[s
 def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Transaction]:
     """Return the state of these transactional ids. Raises ClickException if one does not exist."""
     try:
-        described = _describe(admin, ids)
+        described = _query_coordinators(admin, ids)
     except BrokerError as error:
         if error.code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
             raise
         from strandline_cluster.validation.schema import did_you_mean
 
+        # Find out which id is missing, so that the message can name it and suggest a similar one.
         known = list_ids(admin)
         missing = set(ids).difference(known)
         name = min(missing) if missing else min(ids)
@@ -109,7 +124,7 @@ def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Tr
     ]
 
 
-def _describe(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str, tuple[int, Any]]:
+def _query_coordinators(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str, tuple[int, Any]]:
     """Return the coordinator's id and the row of DescribeTransactions for each transactional id."""
 
     def attempt() -> dict[str, tuple[int, Any]]:
@@ -185,7 +200,10 @@ def _writes_of(partition: Partition, producers: Iterable[Any]) -> list[OpenWrite
 
 
 def has_offline_coordinator(admin: AdminClient) -> bool:
-    """Return whether some transactional ids have no coordinator, so that listings omit them."""
+    """Return whether some transactional ids have no coordinator at the moment.
+
+    Listings omit these ids, so their transactions would wrongly appear to hang.
+    """
     topic = admin.list_topics(timeout=TIMEOUT_S).topics.get(_STATE_TOPIC)
     return topic is not None and any(partition.leader < 0 for partition in topic.partitions.values())
 
@@ -193,15 +211,20 @@ def has_offline_coordinator(admin: AdminClient) -> bool:
 def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
     """Make the coordinator abort a transaction. Return False if the transaction may have been committed instead.
 
-    The first InitProducerId aborts an open transaction, and the next one erases the outcome. A producer sends both, so
-    this function sends only the first, and then reads the outcome. Raises ClickException.
+    Kafka has no request with which an administrator aborts a transaction. But the coordinator aborts an open
+    transaction when it receives InitProducerId for the same transactional id, as if the producer had restarted.
+
+    An ordinary producer repeats that request until it succeeds, and the success erases the record of how the
+    transaction ended. The caller could then not tell whether the real producer had committed just in time. This
+    function therefore reads the state before each request, and stops as soon as the transaction is no longer ongoing.
+    Raises ClickException.
     """
     name = transaction.transactional_id
     deadline = time.monotonic() + TIMEOUT_S
     # The error of the previous InitProducerId. It matters only if the transaction is still open after that request.
     error_code = ErrorCode.NONE
     while True:
-        coordinator, current = _describe(admin, [name])[name]
+        coordinator, current = _query_coordinators(admin, [name])[name]
         if _start_ms(current) != transaction.start_ms:
             return False  # The coordinator no longer has this transaction, so its outcome is unknown.
         if current.transaction_state != "Ongoing":
@@ -214,7 +237,11 @@ def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
 
 
 def fence(target: Target, transaction: Transaction) -> None:
-    """Wait until an aborted transaction has ended in all partitions, and fence its producer permanently."""
+    """Wait until an aborted transaction has ended in all partitions, and fence its producer permanently.
+
+    Starting a new producer with the same transactional id does both. The new producer gets a later epoch, so brokers
+    reject all further requests of the old one.
+    """
     from confluent_kafka import KafkaException
 
     producer = target.transactional_producer(transaction.transactional_id, transaction.timeout_ms)
@@ -225,13 +252,15 @@ def fence(target: Target, transaction: Transaction) -> None:
 
 
 def abort_write(admin: ProtocolAdmin, write: OpenWrite) -> None:
-    """Write an abort marker to one partition, without the coordinator."""
+    """End a hanging write by sending the partition's leader the abort marker that a coordinator would normally send."""
     topic, number = write.partition
     marker = {
         "producer_id": write.producer_id,
         "producer_epoch": write.producer_epoch,
-        "transaction_result": False,
+        "transaction_result": False,  # True would commit.
         "topics": [{"name": topic, "partition_indexes": [number]}],
+        # The leader rejects an epoch below that of the producer's last marker. Without such a marker, use the first
+        # epoch.
         "coordinator_epoch": max(write.coordinator_epoch, 0),
     }
 

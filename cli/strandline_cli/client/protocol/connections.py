@@ -1,6 +1,17 @@
-"""Authenticated connections to the brokers of one cluster, on the broker's network seam.
+"""Opens, authenticates and reuses the connections of Strandline's own Kafka client to the brokers of one cluster.
 
-This module maps all exceptions of the stream, TLS and SCRAM code to RequestError.
+Opening a connection is slow, because it takes up to four steps: TCP, the TLS handshake, an ApiVersions request that
+tells which versions the broker supports, and SASL authentication. `Connections` therefore keeps idle connections in a
+pool, and lends each to one request at a time. `Router` uses the pool like this:
+
+    async with connections.use(address, timeout_s) as connection:
+        response = await connection.peer.request(api, version, body)
+
+The pool also remembers which addresses have failed recently, so that requests can avoid a broker that is down. It reads
+its settings again from time to time, so that a long-running process picks up a replaced password or certificate.
+
+The network and the clock are passed in, so that tests can simulate them. The exceptions of the network, TLS and SCRAM
+code are converted to RequestError here, so callers handle only that type.
 """
 
 from __future__ import annotations
@@ -35,18 +46,22 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _LOGIN_TIMEOUT_S: Final = 20.0
 """Covers TLS and SASL, which are slow on a broker that has just started."""
 _MAX_REQUEST_S: Final = 120.0
+"""An upper limit for any request. Callers normally pass `Connections.use` a shorter timeout."""
 _MAX_RESPONSE_BYTES: Final = 272 << 20
 """Room for the largest batch that a broker can accept, 256 MiB, and for the rest of a Fetch response."""
 _MAX_IDLE_PER_BROKER: Final = 8
 _MAX_IDLE_S: Final = 120.0
+"""`Connections.expire` closes a connection that has been idle for longer."""
 _RECONNECT_BACKOFF_S: Final = 0.5
 """For this long after a failure, requests to the address fail with the same error, without a new connection."""
 _AVOID_FAILED_S: Final = 15.0
 """For this long after a failure, requests that any broker can serve prefer another address."""
 _RELOAD_S: Final = 30.0
 """New connections use settings, certificates and tokens that are at most this old."""
-_SESSION_SHARE: Final = 0.8
-"""A connection is replaced after this share of its SASL session's lifetime."""
+_USABLE_SESSION_FRACTION: Final = 0.8
+"""A broker may limit how long an authentication is valid (KIP-368). This client does not authenticate again on the same
+connection, so it stops reusing the connection after this fraction of that time.
+"""
 
 
 @dataclass
@@ -63,7 +78,7 @@ class Connection:
 
 
 @dataclass(frozen=True)
-class _Credentials:
+class _LoadedSettings:
     """What a new connection needs, as read from the endpoint at the monotonic time `loaded_at`."""
 
     bootstrap: list[Address]
@@ -80,7 +95,13 @@ class _Failure(NamedTuple):
 
 
 class Connections:
-    """A pool of connections. All methods raise RequestError."""
+    """A pool of connections to the brokers of one cluster. Its coroutines raise RequestError.
+
+    `side` is the name under which errors refer to the cluster, such as `source` or `target` in a mirror. `endpoint` is
+    a function, because the pool calls it again whenever it reloads the addresses and settings.
+
+    The pool has no background task. Its owner calls `expire` regularly, and `close` at the end.
+    """
 
     def __init__(
         self,
@@ -93,44 +114,56 @@ class Connections:
     ) -> None:
         self._default_client_id = default_client_id
         self._side = side
-        self._endpoint = endpoint
+        self._read_endpoint = endpoint
         self._network = network
         self._clock = clock
         self._rng = rng
-        self._scratch: TlsScratch | None = None
-        self._credentials: _Credentials | None = None
+        self._tls_scratch: TlsScratch | None = None
+        """The buffers that all TLS connections of the pool share. They are allocated for the first such connection."""
+        self._settings: _LoadedSettings | None = None
+        """The cached settings, or None if the next connection must load them."""
         self._idle: dict[Address, list[Connection]] = {}
         """The idle connections of each address, from the least to the most recently used."""
         self._failures: dict[Address, _Failure] = {}
+        """The last failure of each address. An entry stays until `expire` finds it older than `_AVOID_FAILED_S`."""
         self.user: str | None = None
-        """The SASL user name, if the mechanism has one."""
+        """The SASL user name. None before the settings are loaded, and for a mechanism without a user name."""
 
     async def bootstrap(self) -> list[Address]:
-        """Return the bootstrap addresses."""
-        return (await self._load()).bootstrap
+        """Return the bootstrap addresses. This loads the settings if necessary, so it raises if they are invalid."""
+        return (await self._load_settings()).bootstrap
 
     def failed_recently(self, address: Address) -> bool:
-        """Return whether a request for any broker should prefer another address."""
+        """Return whether the address has failed recently, so that the caller should prefer another broker."""
         return address in self._failures
 
     @asynccontextmanager
     async def use(self, address: Address, timeout_s: float) -> AsyncIterator[Connection]:
-        """Yield a connection for exclusive use. The block must end within `timeout_s`."""
+        """Lend the caller a connection to an address, and return it to the pool when the block ends.
+
+        An idle connection is reused if there is one. The block must end within `timeout_s`, which does not include the
+        time to connect. A timeout, a network error or an undecodable response in the block closes the connection, marks
+        the address as failed, and is raised as RequestError.
+        """
+        # Directly after a failure, repeat its error, so that callers that retry do not flood the broker with
+        # connections.
         previous = self._failures.get(address)
         if previous is not None and self._clock.monotonic() < previous.failed_at + _RECONNECT_BACKOFF_S:
             raise RequestError(self._side, str(previous.error), previous.error.code)
         connection = self._take_idle(address)
         try:
             if connection is None:
-                credentials = await self._load()
+                settings = await self._load_settings()
                 async with asyncio.timeout(_LOGIN_TIMEOUT_S):
-                    connection = await self._connect(address, credentials)
+                    connection = await self._connect(address, settings)
             async with asyncio.timeout(timeout_s):
                 yield connection
         except (OSError, PeerError, DecodeError, ScramRejected, UnicodeError) as error:
             if connection is not None:
                 connection.peer.close()
-            failure = RequestError(self._side, _explain(address, error, is_connected=connection is not None))
+            failure = RequestError(
+                self._side, _describe_failure(address, error, is_connected=connection is not None)
+            )
             self._failures[address] = _Failure(self._clock.monotonic(), failure)
             raise failure from None
         finally:
@@ -152,14 +185,18 @@ class Connections:
                 del self._idle[address]
 
     def close(self) -> None:
-        """Close the idle connections. Cancelling a request closes its connection."""
+        """Close the idle connections. A connection that is in use closes when the caller cancels its request."""
         for idle in self._idle.values():
             for connection in idle:
                 connection.peer.close()
         self._idle.clear()
 
     def _take_idle(self, address: Address) -> Connection | None:
-        """Remove a usable connection from the pool and return it. Unusable ones that come first are closed."""
+        """Remove the most recently used connection to an address from the pool, and return it.
+
+        A connection that is broken, or whose SASL session ends soon, is closed instead, and the next one is tried. The
+        result is None if none is left.
+        """
         idle = self._idle.get(address)
         while idle:
             connection = idle.pop()
@@ -169,6 +206,7 @@ class Connections:
         return None
 
     def _release(self, address: Address, connection: Connection) -> None:
+        """Return a connection to the pool, or close it if it is broken or the pool for its address is full."""
         idle = self._idle.setdefault(address, [])
         if connection.peer.closed or len(idle) >= _MAX_IDLE_PER_BROKER:
             connection.peer.close()
@@ -176,35 +214,37 @@ class Connections:
             connection.used_at = self._clock.monotonic()
             idle.append(connection)
 
-    async def _load(self) -> _Credentials:
-        """Return the cached credentials, or read them again if they are too old."""
+    async def _load_settings(self) -> _LoadedSettings:
+        """Return the cached settings, or read them again if they are older than `_RELOAD_S`."""
         now = self._clock.monotonic()
-        if self._credentials is not None and now < self._credentials.loaded_at + _RELOAD_S:
-            return self._credentials
+        if self._settings is not None and now < self._settings.loaded_at + _RELOAD_S:
+            return self._settings
         try:
-            endpoint = self._endpoint()
+            endpoint = self._read_endpoint()
+            # Getting an OAuth token may need a blocking HTTP request, which must not stall the event loop.
             if security.uses_token(endpoint.settings):
-                layers = await asyncio.to_thread(security.load, endpoint.settings)
+                loaded_security = await asyncio.to_thread(security.load, endpoint.settings)
             else:
-                layers = security.load(endpoint.settings)
+                loaded_security = security.load(endpoint.settings)
             client_id = endpoint.settings.get("client.id", self._default_client_id)
-            self._credentials = _Credentials(endpoint.addresses(), client_id, layers, now)
+            self._settings = _LoadedSettings(endpoint.addresses(), client_id, loaded_security, now)
         except CommandError as error:
             raise RequestError(self._side, error.message) from None
-        self.user = layers.login.user if isinstance(layers.login, PasswordLogin) else None
-        return self._credentials
+        self.user = loaded_security.login.user if isinstance(loaded_security.login, PasswordLogin) else None
+        return self._settings
 
-    async def _connect(self, address: Address, credentials: _Credentials) -> Connection:
+    async def _connect(self, address: Address, settings: _LoadedSettings) -> Connection:
+        """Open a connection, and take it through TLS, ApiVersions and SASL, as far as the settings require."""
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             stream = await self._network.connect(*address)
         peer = None
         try:
-            if credentials.security.tls is not None:
-                stream = await self._encrypt(stream, address[0], credentials.security.tls)
+            if settings.security.tls is not None:
+                stream = await self._start_tls(stream, address[0], settings.security.tls)
             peer = SocketPeerConnection(
                 stream,
                 f"{address[0]}:{address[1]}",
-                client_id=credentials.client_id,
+                client_id=settings.client_id,
                 request_timeout_s=_MAX_REQUEST_S,
                 max_response_bytes=_MAX_RESPONSE_BYTES,
                 buffer_bytes=_MAX_RESPONSE_BYTES,
@@ -214,25 +254,27 @@ class Connections:
             check(self._side, response)
             versions = {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
             connection = Connection(peer, versions)
-            if credentials.security.login is not None:
+            if settings.security.login is not None:
                 started = self._clock.monotonic()
-                lifetime_ms = await self._authenticate(connection, credentials.security.login)
+                lifetime_ms = await self._authenticate(connection, settings.security.login)
                 if lifetime_ms:
-                    connection.expires_at = started + _SESSION_SHARE * lifetime_ms / 1000
+                    connection.expires_at = started + _USABLE_SESSION_FRACTION * lifetime_ms / 1000
         except BaseException as error:
             (peer or stream).close()
-            # The password, the token or the CA may have been replaced.
-            self._credentials = None
+            # The cause may be a password, a token or a CA that has been replaced, so the next attempt reloads them.
+            self._settings = None
+            # `use` records the failures that it converts. A RequestError passes through `use`, so it is recorded here.
             if isinstance(error, RequestError):
                 self._failures[address] = _Failure(self._clock.monotonic(), error)
             raise
         return connection
 
-    async def _encrypt(self, raw: Stream, host: str, context: ssl.SSLContext) -> Stream:
+    async def _start_tls(self, raw: Stream, host: str, context: ssl.SSLContext) -> Stream:
+        """Perform the TLS handshake on a TCP stream, and return the encrypted stream. Raises OSError."""
         loop = asyncio.get_running_loop()
-        self._scratch = self._scratch or TlsScratch()
+        self._tls_scratch = self._tls_scratch or TlsScratch()
         # A fully qualified name may end with a dot, which certificates omit.
-        stream = TlsStream(raw, context, self._scratch, loop, server_hostname=host.rstrip("."))
+        stream = TlsStream(raw, context, self._tls_scratch, loop, server_hostname=host.rstrip("."))
         done: asyncio.Future[OSError | None] = loop.create_future()
 
         def finish(result: OSError | None) -> None:
@@ -262,33 +304,39 @@ class Connections:
         return await self._log_in_with_password(connection, login)
 
     async def _log_in_with_token(self, connection: Connection, login: TokenLogin) -> int:
+        """Authenticate with OAUTHBEARER, and return the session's lifetime in milliseconds."""
+        # The message of RFC 7628 is the header `n,,` and then `name=value` pairs, all separated by the byte 0x01.
         fields = {"auth": f"Bearer {login.token}", **login.extensions}
         text = "".join(f"{name}={value}\x01" for name, value in fields.items())
-        response = await self._exchange(connection, f"n,,\x01{text}\x01".encode())
+        response = await self._send_sasl_token(connection, f"n,,\x01{text}\x01".encode())
         if response.token:
             # The server describes a failure in a challenge, and fails the login after this reply (RFC 7628).
-            response = await self._exchange(connection, b"\x01")
+            response = await self._send_sasl_token(connection, b"\x01")
         return response.session_lifetime_ms
 
     async def _log_in_with_password(self, connection: Connection, login: PasswordLogin) -> int:
+        """Authenticate with PLAIN or SCRAM, and return the session's lifetime in milliseconds."""
         mechanism = login.mechanism
         user, password = login.user, login.password
         if not user or not password or mechanism not in ("PLAIN", *ScramMechanism):
             message = "set sasl.mechanism to PLAIN or SCRAM-SHA-256 or -512, with a user name and a password"
             raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
         if mechanism == "PLAIN":
-            response = await self._exchange(connection, f"\0{user}\0{password}".encode())
+            response = await self._send_sasl_token(connection, f"\0{user}\0{password}".encode())
             return response.session_lifetime_ms
+        # SCRAM takes two round trips. The broker first sends the salt, and the client then proves that it knows the
+        # password. The broker's last message proves in return that the broker has the user's credential.
         scram = ScramMechanism(mechanism)
         client = ScramClient(scram, user, self._rng)
-        challenge = await self._exchange(connection, client.first())
+        challenge = await self._send_sasl_token(connection, client.first())
         salt, iterations = client.challenged(challenge.token, any_salt=True)
         keys = derive_client_keys(scram, password, salt, iterations)
-        response = await self._exchange(connection, client.final(keys))
+        response = await self._send_sasl_token(connection, client.final(keys))
         client.verify(response.token)
         return response.session_lifetime_ms
 
-    async def _exchange(self, connection: Connection, token: bytes) -> sasl.AuthenticateResponse:
+    async def _send_sasl_token(self, connection: Connection, token: bytes) -> sasl.AuthenticateResponse:
+        """Send one SASL message in a SaslAuthenticate request, and return the reply. Raises RequestError on a rejection."""
         api = ApiKey.SASL_AUTHENTICATE
         newest_offered = max(connection.versions.get(api, ()), default=0)
         version = min(newest_offered, sasl.AUTHENTICATE_VERSION)
@@ -301,9 +349,11 @@ class Connections:
         return sasl.AuthenticateResponse(0, None, response.auth_bytes, lifetime // timedelta(milliseconds=1))
 
 
-def _explain(address: Address, error: Exception, *, is_connected: bool) -> str:
+def _describe_failure(address: Address, error: Exception, *, is_connected: bool) -> str:
+    """Return the user's message for a failed connection. `is_connected` is False if it failed while it was being opened."""
     name = f"{address[0]}:{address[1]}"
     if isinstance(error, PeerError):
+        # A broker that breaks off the first exchange often expects TLS or SASL that the client does not use.
         return str(error) if is_connected else f"{error}; check security.protocol"
     if isinstance(error, TimeoutError):
         return f"{name}: no response in time"

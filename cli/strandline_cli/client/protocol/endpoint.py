@@ -1,4 +1,14 @@
-"""Where a cluster is and how to authenticate to it."""
+"""Describes where a Kafka cluster is and how to authenticate to it, for Strandline's own Kafka client.
+
+An `Endpoint` comes from the options of a command, or from a properties file such as this one:
+
+    bootstrap.servers=kafka-0:9093,kafka-1:9093
+    security.protocol=SASL_SSL
+    sasl.mechanism=SCRAM-SHA-512
+
+An endpoint holds only text. `connections` uses it to open connections, and `security` interprets its TLS and SASL
+settings.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +24,21 @@ from strandline_cli.client.protocol import security
 from strandline_cli.errors import CommandError
 
 Address = tuple[str, int]
+"""A broker's host and port."""
 _SERVERS: Final = "bootstrap.servers"
 _DEFAULT_PORT: Final = 9092
 _MAX_PORT: Final = 65_535
 _MAX_FILE_BYTES: Final = 1 << 20
+"""How much of a properties file is searched for an unsupported kind of authentication."""
 _UNSUPPORTED_LOGINS: Final = {
     "Kerberos": rb"Krb5LoginModule",
     "AWS IAM": rb"software\.amazon\.msk\.auth\.iam",
 }
+"""The kinds of authentication that need Java, each with a pattern for the class name that reveals it in a file."""
 _BARE_IPV6: Final = re.compile(r"([0-9a-fA-F]*:){2,7}[0-9a-fA-F]*")
+"""An IPv6 address without brackets, such as `::1`. Its last group must not be mistaken for a port."""
 _ADDRESS: Final = re.compile(r"(?:\w+://)?(?:\[(?P<ipv6>[^]]+)]|(?P<host>[^:/]+))(?::(?P<port>[0-9]{1,5}))?")
+"""A host or a bracketed IPv6 address, with an optional port. A prefix such as `SSL://` is accepted and ignored."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +46,9 @@ class Endpoint:
     """Bootstrap servers, and client settings in librdkafka's names."""
 
     servers: str
+    """The value of `bootstrap.servers`: addresses that are separated by commas or spaces."""
     settings: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The other settings. They may contain passwords, so the object's repr omits them."""
 
     @classmethod
     def from_file(cls, path: Path) -> Endpoint:
@@ -39,6 +56,7 @@ class Endpoint:
         try:
             values = client_settings.load(path).values
         except CommandError:
+            # If the file needs Kerberos or AWS IAM, that is the more helpful error.
             _reject_unsupported_login(path)
             raise
         client_settings.reject_misspelling(values, _SERVERS)
@@ -50,6 +68,7 @@ class Endpoint:
     def validate(self) -> None:
         """Raise CommandError for settings with which no connection can succeed."""
         self.addresses()
+        # Getting an OAuth token can fail temporarily, so such a failure would not prove that the settings are wrong.
         if not security.uses_token(self.settings):
             security.load(self.settings)
 
@@ -63,7 +82,8 @@ class Endpoint:
             bracketed = f"[{server}]" if _BARE_IPV6.fullmatch(server) else server
             match = _ADDRESS.fullmatch(bracketed)
             if match is None or int(match["port"] or 0) > _MAX_PORT:
-                # A password may contain a comma, so no part of the list is shown.
+                # An `@` suggests `user:password@host`, and the error must not reveal the password. A password that
+                # contains a comma is spread over several list entries, so the message shows no entry at all.
                 if "@" in self.servers:
                     raise CommandError(
                         f"{_SERVERS}: an address is not HOST:PORT; remove the part up to @, and put the user name "
@@ -79,6 +99,7 @@ def _reject_unsupported_login(path: Path) -> None:
     with contextlib.suppress(OSError), path.open("rb") as file:
         data = file.read(_MAX_FILE_BYTES)
         for name, pattern in _UNSUPPORTED_LOGINS.items():
+            # The prefix of the pattern excludes comments, which start with `#` or `!` in a properties file.
             if re.search(rb"(?m)^[^#!\n]*" + pattern, data):
                 raise CommandError(
                     f"{path}: {name} is not supported; give the copier a SCRAM, PLAIN, OAuth or certificate login"

@@ -1,10 +1,19 @@
-"""The exception of the client's requests."""
+"""The one exception that Strandline's own Kafka client raises, and the functions that create it from a response.
+
+A request can fail without a response, for example by a timeout, or a broker can respond with an error code. Both become
+a `RequestError` with a Kafka error code, so a caller decides in one way whether to retry: it looks the code up in
+`TEMPORARY_ERRORS`.
+
+A mirror uses two clusters at once, and must report which of them failed. Each error therefore has a *side*, which is
+the caller's name for the cluster, such as `source` or `target`.
+"""
 
 from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
 
 _MAX_MESSAGE_CHARACTERS: Final = 500
+"""A message can include text of any length from a broker, so it is cut off after this many characters."""
 TEMPORARY_ERRORS: Final = frozenset(
     {
         ErrorCode.NETWORK_EXCEPTION,
@@ -47,11 +56,16 @@ class RequestError(Exception):
 
 
 def error_of(side: str, row: Any) -> RequestError:
-    """Return the exception for a response, or a part of one, that has an error code."""
+    """Return the exception for an error code in a response.
+
+    `row` is the whole response, or its entry for one topic, partition or group. The message is the name of the code,
+    followed by the broker's explanation if there is one.
+    """
     code = ErrorCode(row.error_code)
     message = (getattr(row, "error_message", None) or "").rstrip(".")
     if message.startswith("Request Request("):
-        message = ""  # Kafka describes the whole request, and not the missing permission
+        # When Kafka denies a request, its message is a dump of the whole request, which does not help the user.
+        message = ""
     return RequestError(side, f"{code.name} ({message})" if message else code.name, code)
 
 

@@ -1,4 +1,16 @@
-"""The ListOffsets and Fetch requests of the copier and of exports. They raise RequestError, and do not retry."""
+"""Reads offsets and record batches from the leaders of partitions, for mirrors and exports.
+
+The functions send ListOffsets and Fetch requests through a `TopicRouter`, whose metadata tells where the leaders are.
+They do not retry, so after an error the caller refreshes the metadata and calls again. A function that queries many
+leaders returns a RequestError in place of the result of each partition that failed, so that one unavailable broker does
+not hold up the other partitions. `result_of` raises such an error.
+
+A partition's offsets are available in two forms:
+
+- Its *readable range* runs from the earliest to the latest offset of ListOffsets (`list_ranges`).
+- Its *extent* adds the log start that a fetch reports (`list_extents`). The log start is normally the earliest offset.
+  If it is lower, the records in between were not deleted, but the broker cannot read them (see `client.gaps`).
+"""
 
 from __future__ import annotations
 
@@ -14,12 +26,16 @@ from strandline_cli.client.protocol.router import Key, by_topic
 from strandline_cli.client.protocol.topic_router import TopicRouter
 
 T = TypeVar("T")
+# ListOffsets accepts these two values instead of a time, for the first readable offset and for the end of a partition.
 EARLIEST: Final = -2
 LATEST: Final = -1
 MAX_OFFSET: Final = (1 << 63) - 1
+"""The largest offset in the protocol. As the offset for a time, it means "after all existing records"."""
 _FETCH_TIMEOUT_S: Final = 30.0
 _LAST_FETCH_BY_NAME: Final = 12
+"""The last version of Fetch that identifies topics by name. Later versions use topic ids."""
 _EXTENTS_PER_FETCH: Final = 500
+"""The most partitions in one fetch of `read_extents`."""
 
 
 def by_leader(cluster: TopicRouter, keys: Iterable[Key]) -> dict[int, list[Key]]:
@@ -31,34 +47,38 @@ def by_leader(cluster: TopicRouter, keys: Iterable[Key]) -> dict[int, list[Key]]
 
 
 def rows_of(topics: Iterable[Any]) -> dict[Key, Any]:
-    """Return the partitions of a response."""
+    """Return the entries of a response by topic name and partition index, given the response's list of topics."""
     return {(topic.name, row.partition_index): row for topic in topics for row in topic.partitions}
 
 
 async def list_offsets(
     cluster: TopicRouter, keys: Iterable[Key], which: int, *, committed: bool = False
 ) -> dict[Key, int | RequestError]:
-    """Return each partition's offset or error. This function does not raise.
+    """Return an offset or an error for each partition. All leaders are queried at once, and nothing is raised.
 
-    `which` is `EARLIEST`, `LATEST` or a time. The offset for a time is `MAX_OFFSET` if all records are older.
+    `which` is `EARLIEST`, `LATEST`, or a time in milliseconds since 1970. A time selects the first record that is not
+    older, or `MAX_OFFSET` if all records are older. With `committed`, a partition ends before its oldest open
+    transaction.
     """
     results: dict[Key, int | RequestError] = {}
 
-    async def request(broker: int, led: list[Key]) -> None:
+    async def request(broker: int, led_keys: list[Key]) -> None:
         topics = by_topic(
-            (key, {"current_leader_epoch": cluster.leader(key).epoch, "timestamp": which}) for key in led
+            (key, {"current_leader_epoch": cluster.leader(key).epoch, "timestamp": which}) for key in led_keys
         )
         body = {"replica_id": -1, "isolation_level": int(committed), "topics": topics}
         try:
             response = await cluster.send(ApiKey.LIST_OFFSETS, body, broker)
         except RequestError as error:
-            results.update(dict.fromkeys(led, error))
+            results.update(dict.fromkeys(led_keys, error))
             return
         rows = rows_of(response.topics)
-        for key in led:
+        for key in led_keys:
             results[key] = _offset_of(cluster.side, rows.get(key), is_time_query=which >= 0)
 
-    await asyncio.gather(*(request(broker, led) for broker, led in by_leader(cluster, keys).items()))
+    await asyncio.gather(
+        *(request(broker, led_keys) for broker, led_keys in by_leader(cluster, keys).items())
+    )
     return results
 
 
@@ -98,7 +118,11 @@ async def list_ranges(cluster: TopicRouter, keys: Collection[Key]) -> dict[Key, 
 
 
 class Position(NamedTuple):
-    """Where to fetch. The leader rejects the fetch unless it has this topic id and epoch."""
+    """The offset from which to fetch a partition.
+
+    The leader rejects the fetch if the topic id or the leader epoch is not its own. The caller thereby notices that the
+    topic was created again, or that the leader has changed.
+    """
 
     key: Key
     topic_id: bytes
@@ -115,9 +139,13 @@ async def fetch(
     *,
     committed: bool = False,
 ) -> dict[Key, Any]:
-    """Fetch raw batches. Earlier positions are served first, with at least one batch.
+    """Send one Fetch request to a broker, and return the response's entry for each partition, with undecoded batches.
 
-    With `committed`, the batches end at the last stable offset, and each row lists its aborted transactions.
+    The broker fills the response in the order of `positions`, up to `max_bytes`, but returns at least one batch even if
+    that is larger. If no partition has records, it waits up to `wait_ms` for some. With `committed`, the batches end at
+    the last stable offset, and each entry lists its aborted transactions.
+
+    An error of the whole request raises RequestError. The caller checks the error code of each entry.
     """
     # Each partition may fill an equal share of the response, and at least a quarter of it.
     partition_max_bytes = max(max_bytes // len(positions), max_bytes // 4, 1)
@@ -135,15 +163,16 @@ async def fetch(
             }
         )
     body = {
-        "replica_id": -1,
+        "replica_id": -1,  # The sender is a consumer, and not a follower.
         "max_wait": wait_ms,
         "min_bytes": 1,
         "max_bytes": max_bytes,
         "isolation_level": int(committed),
-        "session_epoch": -1,
+        "session_epoch": -1,  # No fetch session is used, so each request lists all its partitions.
         "topics": list(topics.values()),
     }
-    # Kafka offers the versions with topic ids even if its topics have none. Their ids then consist of zero bytes.
+    # Kafka offers the versions with topic ids even if its topics have none. It then reports ids that consist of zero
+    # bytes, and such a topic can be fetched only by name.
     all_have_ids = all(any(topic_id) for topic_id in names_by_id)
     max_version = None if all_have_ids else _LAST_FETCH_BY_NAME
     response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S, max_version=max_version)
@@ -163,9 +192,10 @@ async def fetch(
 async def read_extents(
     cluster: TopicRouter, readable: Mapping[Key, range]
 ) -> dict[Key, Extent | RequestError]:
-    """Return each partition's extent or error, given its result of `list_ranges`. This function does not raise.
+    """Return an extent or an error for each partition, given its readable range from `list_ranges`. Nothing is raised.
 
-    Only a fetch reports the true log start (`client.gaps`), so this needs the permission Read.
+    Only a successful fetch reports the true log start, so this fetches from each partition and needs the permission
+    Read.
     """
     extents: dict[Key, Extent | RequestError] = {}
 
@@ -183,6 +213,7 @@ async def read_extents(
         for key in keys:
             row = rows.get(key)
             if row is None:
+                # A broker that throttles a fetch because of a quota responds without partitions.
                 message = "the broker throttles this client"
                 extents[key] = RequestError(cluster.side, message, ErrorCode.THROTTLING_QUOTA_EXCEEDED)
             elif row.error_code:
@@ -191,30 +222,35 @@ async def read_extents(
                 log_start = row.log_start_offset if row.log_start_offset >= 0 else readable[key].start
                 extents[key] = Extent(log_start, readable[key].start, readable[key].stop)
 
-    async def request_all(broker: int, led: list[Key]) -> None:
-        for start in range(0, len(led), _EXTENTS_PER_FETCH):
+    async def request_all(broker: int, led_keys: list[Key]) -> None:
+        for start in range(0, len(led_keys), _EXTENTS_PER_FETCH):
             try:
-                await request(broker, led[start : start + _EXTENTS_PER_FETCH])
+                await request(broker, led_keys[start : start + _EXTENTS_PER_FETCH])
             except RequestError as error:
-                extents.update(dict.fromkeys(led[start:], error))
+                extents.update(dict.fromkeys(led_keys[start:], error))
                 return
 
-    await asyncio.gather(*(request_all(broker, led) for broker, led in by_leader(cluster, readable).items()))
+    await asyncio.gather(
+        *(request_all(broker, led_keys) for broker, led_keys in by_leader(cluster, readable).items())
+    )
     return extents
 
 
 async def list_extents(cluster: TopicRouter, keys: Collection[Key]) -> dict[Key, Extent | RequestError]:
-    """Like `list_ranges`, with the true log starts. A log that is readable from offset 0 needs no fetch."""
+    """Return an extent or an error for each partition. Nothing is raised.
+
+    If a partition is readable from offset 0, its log start must be 0 too. Only the other partitions need a fetch.
+    """
     extents: dict[Key, Extent | RequestError] = {}
-    moved: dict[Key, range] = {}
+    needs_fetch: dict[Key, range] = {}
     for key, readable in (await list_ranges(cluster, keys)).items():
         if isinstance(readable, RequestError):
             extents[key] = readable
         elif readable.start == 0:
             extents[key] = Extent(0, 0, readable.stop)
         else:
-            moved[key] = readable
-    return extents | await read_extents(cluster, moved)
+            needs_fetch[key] = readable
+    return extents | await read_extents(cluster, needs_fetch)
 
 
 def result_of(result: T | RequestError) -> T:

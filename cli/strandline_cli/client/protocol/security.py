@@ -1,6 +1,16 @@
-"""Turns librdkafka's security settings into a TLS context and a SASL login, so that both clients take the same file.
+"""Turns the security settings of a properties file into a TLS context and SASL credentials.
 
-A setting that restricts which brokers the client trusts is applied or rejected, never skipped.
+The command line has two Kafka clients: librdkafka, and Strandline's own. Users should need only one file for both, so
+this module interprets librdkafka's settings for the own client. `load` is the entry point, and `security.protocol`
+decides what it returns:
+
+    PLAINTEXT        neither TLS nor SASL
+    SSL              a TLS context
+    SASL_PLAINTEXT   a *login*, which is a password or an OAuth token with its SASL mechanism
+    SASL_SSL         a TLS context and a login
+
+Python cannot apply all of librdkafka's TLS settings. Ignoring one could make the client trust a broker that the user
+meant to exclude, so such a setting is rejected.
 """
 
 from __future__ import annotations
@@ -23,9 +33,12 @@ from strandline_cli.errors import CommandError
 from strandline_cluster.tls import client_context
 
 _UNSUPPORTED: Final = ("ssl.curves.list", "ssl.sigalgs.list", "ssl.engine.location", "ssl.providers")
+"""The TLS settings that this client cannot apply, and therefore rejects."""
 _OAUTH: Final = "sasl.oauthbearer."
+"""The common prefix of the OAuth settings."""
 _TOKEN_TIMEOUT_S: Final = 30.0
 _MAX_TOKEN_BYTES: Final = 1 << 20
+"""The most that is read from the response of a token endpoint."""
 
 
 @dataclass(frozen=True)
@@ -65,22 +78,26 @@ def load(settings: Mapping[str, str]) -> Security:
     try:
         return Security(
             _tls_context(settings) if protocol.endswith("SSL") else None,
-            _login(settings) if protocol.startswith("SASL") else None,
+            _read_login(settings) if protocol.startswith("SASL") else None,
         )
     except (OSError, ValueError, http.client.HTTPException) as error:
         raise CommandError(f"{error}; see --property and --properties") from None
 
 
-def _trusting(location: str | None, pem: str | None) -> ssl.SSLContext:
-    """As in librdkafka, PEM text replaces the location, and `probe` selects the system's CAs."""
+def _context_trusting(location: str | None, pem: str | None) -> ssl.SSLContext:
+    """Return a TLS context that trusts the CAs at the path `location` or in the text `pem`.
+
+    As in librdkafka, the text takes precedence over the location, and the location `probe` selects the system's CAs.
+    """
     return client_context(None if pem or location == "probe" else location, pem)
 
 
 def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
+    """Return the context for connections to brokers, with the trusted CAs and any client certificate."""
     for name in _UNSUPPORTED:
         if settings.get(name):
             raise ValueError(f"this command cannot apply the security setting {name}")
-    context = _trusting(settings.get("ssl.ca.location"), settings.get("ssl.ca.pem"))
+    context = _context_trusting(settings.get("ssl.ca.location"), settings.get("ssl.ca.pem"))
     if settings.get("ssl.endpoint.identification.algorithm") == "none":
         context.check_hostname = False
     if settings.get("enable.ssl.certificate.verification", "").lower() in ("false", "f", "0"):
@@ -90,7 +107,8 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
         context.load_verify_locations(cafile=revocation_list)
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     ciphers = settings.get("ssl.cipher.suites")
-    # `client.settings` expresses "TLS 1.3 only" as the cipher list PSK.
+    # librdkafka has no setting for the TLS version. If a file allows only TLS 1.3, `client.settings` therefore sets the
+    # cipher list PSK, with which no older version can succeed. Python can require the version directly.
     if ciphers == "PSK":
         context.minimum_version = ssl.TLSVersion.TLSv1_3
     elif ciphers:
@@ -102,7 +120,11 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
 
 
 def read_pem(settings: Mapping[str, str], name: str) -> bytes:
-    """Return the text of `NAME.pem` or the file of `NAME.location`, which may both be unset. Raises OSError."""
+    """Return a certificate or a key that the settings give either as text or as a path. Raises OSError.
+
+    For the name `ssl.key`, the text is in `ssl.key.pem` and the path in `ssl.key.location`. The result is empty if
+    neither is set.
+    """
     text = settings.get(f"{name}.pem", "")
     if text:
         return text.encode()
@@ -111,7 +133,12 @@ def read_pem(settings: Mapping[str, str], name: str) -> bytes:
 
 
 def load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password: str | None) -> None:
-    """Load a client certificate. Python reads keys only from files, so the key is encrypted with a one-time password."""
+    """Add a client certificate and its private key, both as PEM text, to a TLS context.
+
+    Python's `ssl` module reads keys only from files, so the key must pass through a temporary file. The key is
+    encrypted there with a random password that stays in memory, so the file is useless to any other reader. `password`
+    decrypts the given key, if that is encrypted.
+    """
     from cryptography.hazmat.primitives import serialization
 
     one_time_password = secrets.token_hex(32).encode()
@@ -123,6 +150,7 @@ def load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(one_time_password),
     )
+    # Copy only the certificates, because `chain` may be a combined file that also has the unencrypted key.
     certificates = re.findall(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", chain, re.DOTALL)
     with tempfile.NamedTemporaryFile(prefix="strandline-client-") as file:
         file.write(b"\n".join([*certificates, encrypted]))
@@ -130,18 +158,24 @@ def load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password
         context.load_cert_chain(file.name, password=one_time_password)
 
 
-def _login(settings: Mapping[str, str]) -> PasswordLogin | TokenLogin:
+def _read_login(settings: Mapping[str, str]) -> PasswordLogin | TokenLogin:
+    # librdkafka accepts both spellings of the setting, and its default is GSSAPI, which is Kerberos.
     mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms", "GSSAPI")).upper()
     if mechanism == "OAUTHBEARER":
         extensions = re.findall(r"([^,=]+)=([^,]*)", settings.get(f"{_OAUTH}extensions", ""))
-        return TokenLogin(_token(settings), dict(extensions))
+        return TokenLogin(_obtain_token(settings), dict(extensions))
     if mechanism == "GSSAPI":
         raise ValueError("this command does not support Kerberos; use SCRAM, PLAIN, OAuth or a certificate")
     return PasswordLogin(mechanism, settings.get("sasl.username", ""), settings.get("sasl.password", ""))
 
 
-def _token(settings: Mapping[str, str]) -> str:
-    """Read the token from a file, or request it with client credentials or an assertion (RFC 6749, RFC 7523)."""
+def _obtain_token(settings: Mapping[str, str]) -> str:
+    """Return an OAuth access token from the URL in `sasl.oauthbearer.token.endpoint.url`.
+
+    A `file:` URL names a file that contains the token. An HTTP URL names an identity provider, to which the client
+    proves its identity with a client id and secret (RFC 6749), or with an assertion that is already signed (RFC 7523).
+    The request blocks.
+    """
     oauth = {name.removeprefix(_OAUTH): value for name, value in settings.items() if name.startswith(_OAUTH)}
     url = oauth.get("token.endpoint.url", "")
     if url.startswith("file:"):
@@ -158,10 +192,11 @@ def _token(settings: Mapping[str, str]) -> str:
     request = urllib.request.Request(url, urlencode(form).encode())  # noqa: S310 - the scheme is checked above
     if "client.secret" in oauth:
         client_credentials = f"{quote_plus(oauth.get('client.id', ''))}:{quote_plus(oauth['client.secret'])}"
+        # An ordinary header would follow a redirect, and could reveal the secret to another server.
         request.add_unredirected_header(
             "Authorization", f"Basic {base64.b64encode(client_credentials.encode()).decode()}"
         )
-    context = _trusting(settings.get("https.ca.location"), settings.get("https.ca.pem"))
+    context = _context_trusting(settings.get("https.ca.location"), settings.get("https.ca.pem"))
     with urllib.request.urlopen(request, timeout=_TOKEN_TIMEOUT_S, context=context) as response:  # noqa: S310
         reply = json.loads(response.read(_MAX_TOKEN_BYTES))
     if not isinstance(reply, dict) or not isinstance(reply.get("access_token"), str):

@@ -1,4 +1,15 @@
-"""A router that also keeps the metadata of selected topics, so that requests can go to the leaders of their partitions."""
+"""Keeps track of the leaders of partitions, so that Strandline's own Kafka client can read and write records.
+
+Fetch, ListOffsets and Produce requests must go to a partition's leader. `TopicRouter` is a `Router` that also keeps the
+metadata of the topics that its owner selects:
+
+    await router.refresh(["orders"], selected=lambda name: True)
+    leader = router.leader(("orders", 0))
+    response = await router.send(ApiKey.FETCH, body, leader.broker)
+
+The metadata changes only in `TopicRouter.refresh`. The owner calls it before the first request to a leader, and again
+after a request has failed, because the leader may have changed.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +25,7 @@ from strandline_cli.client.protocol.errors import RequestError, error_of
 from strandline_cli.client.protocol.router import Key, Router
 
 _METADATA_ATTEMPTS: Final = 3
+"""How often a Metadata request is tried. The attempts go to the brokers in turn, so one that is down does no harm."""
 _NO_ID: Final = bytes(16)
 
 
@@ -28,7 +40,7 @@ _NO_LEADER: Final = Leader(broker=-1, epoch=-1)
 
 
 class TopicInfo(NamedTuple):
-    """A topic's metadata. The id is zero if the cluster has no topic ids."""
+    """A topic's id and leaders. The id consists of zero bytes if the cluster is too old to have topic ids."""
 
     id: bytes
     leaders: Mapping[int, Leader]
@@ -47,7 +59,11 @@ def _topic_info(topic: Any) -> TopicInfo:
 
 
 class TopicRouter(Router):
-    """Call `refresh` before the first request to a leader, and after a request has failed."""
+    """A router that knows the leaders of selected topics, as of the last `refresh`.
+
+    If `expected_id` is given, `refresh` fails unless the cluster has this id. That protects the owner from settings
+    that lead to the wrong cluster.
+    """
 
     def __init__(
         self,
@@ -68,14 +84,19 @@ class TopicRouter(Router):
     async def refresh(
         self, names: Collection[str] | None, selected: Callable[[str], bool], expected: Collection[str] = ()
     ) -> None:
-        """Read the metadata of these topics, or of all topics, and keep the selected ones.
+        """Read the metadata again, and replace `topics` and `topic_errors`. This also closes long-idle connections.
 
-        If the list of all topics lacks a known or an `expected` topic, that topic is requested by name.
+        `names` has the topics to request, or is None to list all topics. Of the topics in the response, the router
+        keeps those whose name `selected` accepts, except for internal topics.
+
+        `expected` matters only if all topics are listed. It names topics that the caller believes to exist. If the list
+        lacks such a topic, or one that the router knew before, a second request finds out why.
         """
         self.connections.expire()
         response = await self._read_metadata(names)
         if names is None:
-            # A list omits topics with errors, so only a request by name shows whether a missing topic was deleted.
+            # The list of all topics silently omits some that exist, such as those that the user may not describe. Only
+            # a request by name returns an error code that tells such a topic from a deleted one.
             listed = {topic.name for topic in response.topics if selected(topic.name)}
             missing = {*self.topics, *self.topic_errors, *expected} - listed
             if missing:
@@ -111,7 +132,10 @@ class TopicRouter(Router):
         return response
 
     async def describe(self, names: Collection[str]) -> dict[str, TopicInfo]:
-        """Return the current metadata of those of the topics that exist, without keeping it."""
+        """Return the current metadata of the named topics, without changing the metadata that the router keeps.
+
+        A topic that does not exist is omitted. A topic that exists but is not available yet raises RequestError.
+        """
         body = {"topics": [{"name": name} for name in names], "allow_auto_topic_creation": False}
         response = await self.send(ApiKey.METADATA, body)
         for topic in response.topics:
@@ -120,7 +144,7 @@ class TopicRouter(Router):
         return {topic.name: _topic_info(topic) for topic in response.topics if topic.partitions}
 
     def leader(self, key: Key) -> Leader:
-        """Return a partition's leader, as of the last metadata."""
+        """Return a partition's leader, as of the last `refresh`. An unknown partition has the broker id -1."""
         topic = self.topics.get(key[0])
         if topic is None:
             return _NO_LEADER
