@@ -1,8 +1,20 @@
-"""`strandline acls`: lists, creates and deletes ACLs, with the options of rpk.
+"""`strandline acls`: lists, creates and deletes ACLs, with the options of Redpanda's command line, rpk.
 
 An ACL allows or denies a principal one operation on a resource. Its *pattern type* says whether the resource's name is
-literal or a prefix. All three commands parse their options into a `Selection`. `list` and `delete` use it as a filter, and
-`create` creates every combination of its values.
+literal or a prefix. All three commands parse their options into a `Selection`, and use it in two ways:
+
+- `create` creates every combination of the values. Two principals and three topics give six ACLs per operation.
+- `list` and `delete` use the selection as a filter. An ACL must match one of the values of each kind that is given.
+
+A filter has a pattern type too, which decides what `--topic orders` selects:
+
+    literal    the ACLs for exactly the topic orders
+    prefixed   the ACLs for exactly the prefix orders
+    any        both of these
+    match      every ACL that affects the topic orders, also one for the prefix ord or for all topics
+
+`list` uses `match` by default, because its user wants to know who has access. `delete` does not offer `match`, so
+deleting the ACLs of one topic cannot remove a wildcard that other topics rely on.
 """
 
 from __future__ import annotations
@@ -39,7 +51,8 @@ from strandline_cluster.acl import CLUSTER_NAME, OPERATIONS, Operation, Resource
 
 Command = Callable[..., Any]
 _COLUMNS: Final = ("PRINCIPAL", "RESOURCE", "NAME", "PATTERN", "OPERATION", "PERMISSION", "HOST")
-_FIELDS: Final = (
+"""The headings of the table. Like `_JSON_FIELDS`, they are in the order of the fields of `Acl`."""
+_JSON_FIELDS: Final = (
     "principal",
     "resourceType",
     "resourceName",
@@ -49,7 +62,7 @@ _FIELDS: Final = (
     "host",
 )
 _PATTERNS: Final = ("literal", "prefixed")
-_OPTIONS: Final = (
+_SELECTION_OPTIONS: Final = (
     ("--allow-principal", "NAME", "Principal of an Allow rule, such as alice or User:alice."),
     ("--deny-principal", "NAME", "Principal of a Deny rule."),
     ("--operation", "NAME,...", "Operation, such as read, write, describe-configs or all."),
@@ -58,6 +71,7 @@ _OPTIONS: Final = (
     ("--transactional-id", "NAME", "Transactional id, or * for all ids."),
     ("--host", "ADDRESS,...", "IP address of the clients, or * for all addresses."),
 )
+"""The flag, the metavar and the help text of each repeatable option that all three commands have."""
 
 
 class Subject(NamedTuple):
@@ -89,13 +103,17 @@ class Selection:
         return not (self.principals or self.resources or self.operations or self.hosts)
 
     def matches(self, acl: Acl, pattern: str) -> bool:
-        """Return whether the filter selects an ACL. The pattern `match` selects every ACL that affects a resource."""
+        """Return whether the filter selects an ACL. The module's docstring explains the values of `pattern`."""
         if pattern == "match":
             return self._affects(acl)
         return pattern in ("any", acl.pattern_type.lower()) and self._names_exactly(acl)
 
     def _affects(self, acl: Acl) -> bool:
-        """Return whether an ACL applies to the filter's values, also through a prefix, a wildcard or an implication."""
+        """Return whether an ACL influences the access that the filter describes.
+
+        The ACL need not name the filter's values. It may cover them with a prefix or a wildcard, or its operation may
+        imply the filter's, as allowing Read also allows Describe.
+        """
         return (
             _any_or_empty(acl.applies_to(resource.type, resource.name) for resource in self.resources)
             and _any_or_empty(
@@ -122,18 +140,30 @@ class _AccessState:
 
     acls: Sequence[Acl]
     super_users: frozenset[str]
+    """The principals that may do everything regardless of ACLs. Empty unless `is_known_to_authorize` is True."""
     is_known_to_authorize: bool
-    """Whether a stored Cluster enables authorization. Kafka's protocol reports neither this nor the super users."""
+    """Whether the cluster is known to enforce ACLs. False can also mean that this is unknown.
+
+    Kafka's protocol reports neither this nor the super users. Both are known only for a local cluster, whose Cluster
+    object the command can read from the data directory.
+    """
 
 
 def _any_or_empty(matches: Iterable[bool]) -> bool:
-    """Return whether a filter has a matching value, or has no values."""
+    """Return whether one field of an ACL passes the filter, given its comparison with each of the filter's values.
+
+    If the user gave no value for the field, there are no comparisons, and every ACL passes.
+    """
     results = list(matches)
     return not results or any(results)
 
 
 def principal(text: str) -> str:
-    """Return a principal with its type. A name without a type, such as `system:serviceaccount:a:b`, is a user's."""
+    """Return a principal in the form `Type:name`, so that `alice` and `user:alice` both become `User:alice`.
+
+    Only a capitalized word before a colon counts as another type, as in `Group:admins`. A name such as
+    `system:serviceaccount:a:b` is therefore a user's.
+    """
     text = text.strip()
     name = re.sub(r"(?i)^user:\s*", "", text)
     if not name:
@@ -142,15 +172,19 @@ def principal(text: str) -> str:
     return text if has_other_type else f"User:{name}"
 
 
-def _operation(text: str) -> str:
+def _parse_operation(text: str) -> str:
+    """Return Kafka's spelling of an operation, such as `DescribeConfigs` for `describe-configs`. Raises UsageError."""
     try:
         return Operation.parse(re.sub(r"[-_ ]", "", text)).text
     except ValueError as error:
         raise click.UsageError(f"--operation {error}") from None
 
 
-def _split(values: Iterable[str]) -> list[str]:
-    """Split comma-separated lists. The subject of a certificate contains commas, and stays whole."""
+def _split_lists(values: Iterable[str]) -> list[str]:
+    """Split the values of a repeatable option at their commas.
+
+    A value with an equals sign stays whole, because it is the subject of a certificate, such as `CN=alice,O=shop`.
+    """
     parts = []
     for text in values:
         is_certificate_subject = "=" in text
@@ -162,28 +196,29 @@ def _split(values: Iterable[str]) -> list[str]:
 
 
 def _selection_options(command: Command) -> Command:
-    """Add the options that describe ACLs, and pass them as `selection`."""
+    """Add the options that describe ACLs to a command, which receives their values as one argument, `selection`."""
 
     @functools.wraps(command)
     def run(*args: Any, cluster: bool, principal_: Sequence[str] = (), **options: Any) -> Any:
         # `principal_` has the values of --principal, which selects the rules of both permissions.
         principals = []
         for permission in ("Allow", "Deny"):
-            names = _split([*options.pop(f"{permission.lower()}_principal"), *principal_])
+            names = _split_lists([*options.pop(f"{permission.lower()}_principal"), *principal_])
             principals += [Subject(permission, principal(name)) for name in names]
-        resources = [Resource("Topic", name) for name in _split(options.pop("topic"))]
+        resources = [Resource("Topic", name) for name in _split_lists(options.pop("topic"))]
         resources += [Resource("Group", name) for name in options.pop("group")]
         resources += [Resource("TransactionalId", name) for name in options.pop("transactional_id")]
         if cluster:
             resources.append(Resource("Cluster", CLUSTER_NAME))
         for _, name in (*principals, *resources):
             check_encoding(name)
-        operations = [_operation(name) for name in _split(options.pop("operation"))]
-        hosts = _split(options.pop("host"))
+        operations = [_parse_operation(name) for name in _split_lists(options.pop("operation"))]
+        hosts = _split_lists(options.pop("host"))
         return command(*args, selection=Selection(principals, resources, operations, hosts), **options)
 
     run = click.option("--cluster", is_flag=True, help="The cluster itself.")(run)
-    for flag, metavar, text in reversed(_OPTIONS):
+    for flag, metavar, text in reversed(_SELECTION_OPTIONS):
+        # The shell completes --topic with the names of topics, and --group with those of groups.
         complete = names_of(f"{flag[2:]}s") if flag in ("--topic", "--group") else None
         run = click.option(
             flag, multiple=True, metavar=metavar, shell_complete=complete, help=f"{text} Repeatable."
@@ -192,7 +227,7 @@ def _selection_options(command: Command) -> Command:
 
 
 class _Pattern(click.Choice[str]):
-    """A pattern type. Accepts `prefix`, the spelling of a User."""
+    """A pattern type. It also accepts `prefix` for `prefixed`, because User manifests have that spelling."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Parse the option's value."""
@@ -210,7 +245,7 @@ def _pattern_option(choices: Sequence[str], default: str | None, text: str) -> C
     )
 
 
-_any_principal = click.option(
+_any_principal_option = click.option(
     "--principal", "principal_", multiple=True, metavar="NAME", help="Principal of any rule. Repeatable."
 )
 
@@ -224,7 +259,7 @@ def acls() -> None:
 
 
 @acls.command("list")
-@_any_principal
+@_any_principal_option
 @_selection_options
 @_pattern_option(
     (*_PATTERNS, "any", "match"), "match", "match includes the prefixes and wildcards that apply."
@@ -237,11 +272,12 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
     For the cluster of a data directory, this also names the super users, which Kafka's protocol does not report.
     """
     state = _read_access_state(target)
-    matching = _select(state, selection, pattern)
+    matching = _filter_state(state, selection, pattern)
     _print_listing(matching, output, if_empty=_explain_no_match(state, selection, pattern))
 
 
 def _read_access_state(target: Target) -> _AccessState:
+    """Read all ACLs from the brokers. For a local cluster, also read the super users from its store."""
     all_acls = list_acls(target.admin())
     if not target.server:
         super_users = asyncio.run(_stored_super_users(target.existing_data_dir))
@@ -261,7 +297,7 @@ async def _stored_super_users(data_dir: Path) -> frozenset[str] | None:
     return None if authorization is None else authorization.super_users
 
 
-def _select(state: _AccessState, selection: Selection, pattern: str) -> _AccessState:
+def _filter_state(state: _AccessState, selection: Selection, pattern: str) -> _AccessState:
     """Return the ACLs and super users that the options select."""
     principals = {subject.principal for subject in selection.principals}
     return replace(
@@ -286,12 +322,15 @@ def _explain_no_match(state: _AccessState, selection: Selection, pattern: str) -
 
 
 def _print_listing(state: _AccessState, output: str, *, if_empty: str) -> None:
+    """Print ACLs and super users in the format `output`. The message `if_empty` replaces a table without rows."""
     super_users = sorted(state.super_users)
-    items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in state.acls]
+    items = [dict(zip(_JSON_FIELDS, astuple(acl), strict=True)) for acl in state.acls]
     document: dict[str, Any] = {"items": items}
     if state.is_known_to_authorize:
         document["superUsers"] = super_users
-    if print_object(output, document, (f"acl/{':'.join(astuple(acl))}" for acl in state.acls)):
+    resource_names = (f"acl/{':'.join(astuple(acl))}" for acl in state.acls)
+    has_printed = print_object(output, document, resource_names)
+    if has_printed:
         return
     if state.acls:
         _print_acls(state.acls)
@@ -316,11 +355,16 @@ def create(selection: Selection, pattern: str, target: Target) -> None:
     admin = target.admin()
     if denied := _principals_with("Deny", new_acls):
         warn(f"Deny overrides every Allow rule, so this takes access from {', '.join(denied)} immediately")
-    _report(new_acls, create_acls(admin, new_acls), "created")
+    _report_changes(new_acls, create_acls(admin, new_acls), "created")
 
 
 def combinations(selection: Selection, pattern: str) -> list[Acl]:
-    """Return the ACLs to create. Each resource gets the operations that its type has. Raises UsageError."""
+    """Return an ACL for each combination of the selected principals, resources, operations and hosts.
+
+    Each resource gets only the operations that its type has. For example, Read and Write on a topic and a group give
+    the group only Read. Raises UsageError if a resource or an operation would end up in no ACL, which suggests a
+    mistake.
+    """
     if not selection.principals:
         raise click.UsageError("an ACL needs --allow-principal or --deny-principal")
     if not selection.resources:
@@ -370,7 +414,7 @@ def _applicable_operations(resource: Resource, requested: Iterable[str]) -> set[
 
 
 @acls.command()
-@_any_principal
+@_any_principal_option
 @_selection_options
 @_pattern_option(
     (*_PATTERNS, "any"), None, "Pattern type.  [default: literal if a resource is named, or else any]"
@@ -383,6 +427,8 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
     """Delete the ACLs that match all the options. An ACL that a User declares can be removed only from that User."""
     if selection.is_empty:
         raise click.UsageError("select the ACLs, for example with --principal NAME or --topic NAME")
+    # The user typed --remove, as with kafka-acls.sh. For a principal, that script removes exactly the ACLs that --add
+    # would create with the same options. A missing operation or host then means All or *, and not any value.
     if is_spelled("--remove") and selection.principals:
         # For a principal, kafka-acls.sh removes exactly the ACLs that --add would create with the same options.
         selection = replace(
@@ -404,15 +450,18 @@ def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, 
         warn(f"{', '.join(denied)} may gain the access that these ACLs deny")
     confirm("Delete these ACLs?", yes=yes, preview=lambda: _print_acls(matching_acls))
     with protocol_admin.connect(target) as admin:
-        _report(matching_acls, delete_acls(admin, matching_acls), "deleted")
+        _report_changes(matching_acls, delete_acls(admin, matching_acls), "deleted")
 
 
 def _principals_with(permission: str, rules: Iterable[Acl]) -> list[str]:
     return sorted({acl.principal for acl in rules if acl.permission == permission})
 
 
-def _report(requested: Sequence[Acl], failures: dict[Acl, str], outcome: str) -> None:
-    """Print the ACLs that were changed. Raises ClickException for the others."""
+def _report_changes(requested: Sequence[Acl], failures: dict[Acl, str], outcome: str) -> None:
+    """Print the requested ACLs that were changed, and then raise ClickException if any has failed.
+
+    `failures` has the error message of each ACL that failed. `outcome` is `created` or `deleted`.
+    """
     if changed := [acl for acl in requested if acl not in failures]:
         print_table((*_COLUMNS, "RESULT"), [(*astuple(acl), outcome) for acl in changed])
     if failures:

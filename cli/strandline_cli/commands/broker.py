@@ -1,4 +1,10 @@
-"""`strandline broker`: runs one broker process, without importing the dependencies of other commands."""
+"""`strandline broker`: runs one broker in the current process, until the process receives SIGTERM.
+
+Users rarely type this command. It is the entry point of a broker's container in Kubernetes, and `strandline dev`, the
+*supervisor* of a local cluster, starts it once for each broker.
+
+The module imports none of the dependencies of other commands, which would slow down every start of a broker.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +46,17 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
 
 
 def _exit_with_supervisor() -> None:
-    """If `strandline dev` has started this broker, arrange for the broker to stop when that process exits."""
+    """If `strandline dev` has started this broker, arrange for the broker to stop when that process exits.
+
+    The supervisor passes its process id in an environment variable. Without this arrangement, a supervisor that is
+    killed would leave brokers behind that keep their ports and their data directories.
+    """
     supervisor_pid = os.environ.pop(SUPERVISOR_VARIABLE, None)
     if supervisor_pid is None:
         return
     from strandline_broker.seams.system import terminate_with_parent
 
     terminate_with_parent(int(supervisor_pid))
+    # If the supervisor exited before the call above, no signal may ever arrive. The process then has another parent.
     if os.getppid() != int(supervisor_pid):
         raise click.ClickException("the supervisor that started this broker has already exited")

@@ -1,4 +1,15 @@
-"""The options of `strandline console`, and its process from start to exit."""
+"""`strandline console`: starts the web server of the read-only console, and runs it until it is told to stop.
+
+The pages and their queries are in `strandline_cli.console`. The server needs a listening socket and a *token*, which is
+the secret in its URL that keeps other users of the machine out. The command gets them in one of two ways:
+
+- If a user starts it, the command opens the socket, creates a token, and prints the URL.
+- If `strandline dev` starts it, that process passes its own socket with --socket-fd, and writes the token to standard
+  input. The console then prints no URL, and exits when standard input closes.
+
+Kafka's protocol does not report objects such as Users and Rebalances. The console reads those from the *cluster store*,
+which is Kubernetes with --cluster-name, or the data directory of a local cluster. It also works without a store.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +37,7 @@ from strandline_cluster.store import StoreError
 
 
 def _parse_status_url(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
+    """Return the value of --status-url with a scheme, and without a query or a trailing slash. Raises BadParameter."""
     if value is None:
         return None
     try:
@@ -92,12 +104,15 @@ def console(
         listener = _listen(port)
         token = address.new_token()
     ctx = click.get_current_context()
-    names_data_dir = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
-    has_local_store = names_data_dir or not target.server
+    is_data_dir_given = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
+    # With --server, the default data directory may belong to an unrelated cluster, so it is used only if the user names
+    # it.
+    has_local_store = is_data_dir_given or not target.server
+    # The console suggests commands to the user. They need these options to reach the same cluster.
     options = cluster_options_of(target, ctx.params["properties"], ctx.params["client_settings"])
 
     async def run() -> None:
-        objects = await _open_objects(target, cluster_name, namespace, local=has_local_store)
+        objects = await _open_cluster_store(target, cluster_name, namespace, local=has_local_store)
         server = ConsoleServer(token, queries, BrokerStatus(status_url, objects), objects, codec, options)
         await server.start(listener)
         if socket_fd is None:
@@ -111,6 +126,7 @@ def console(
 
 
 def _listen(port: int | None) -> socket.socket:
+    """Listen on the given port. Without one, use the default port, or a free port if the default is in use."""
     try:
         return address.listen(address.DEFAULT_PORT if port is None else port, or_any=port is None)
     except OSError as error:
@@ -119,10 +135,13 @@ def _listen(port: int | None) -> socket.socket:
         ) from error
 
 
-async def _open_objects(
+async def _open_cluster_store(
     target: Target, cluster_name: str | None, namespace: str | None, *, local: bool
 ) -> StoreObjects | None:
-    """Open the cluster store that the options name, if any. Raises ClickException."""
+    """Open the store of the named Cluster in Kubernetes, or with `local` the store in the data directory.
+
+    Return None if the options select neither. Raises ClickException.
+    """
     try:
         if cluster_name is not None:
             from strandline_cluster.kubernetes_store import open_kubernetes_store
@@ -139,11 +158,13 @@ async def _open_objects(
 
 
 async def _wait_for_stop(*, watch_stdin: bool) -> None:
+    """Return when the process receives a signal to stop, or with `watch_stdin` when standard input closes."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         loop.add_signal_handler(number, stop.set)
     if watch_stdin:
-        # The pipe closes when the supervisor exits, even after SIGKILL.
+        # Standard input is a pipe from `strandline dev`, which writes nothing after the token. The pipe therefore
+        # becomes readable only when it closes, which happens when that process exits, even by SIGKILL.
         loop.add_reader(sys.stdin.fileno(), stop.set)
     await stop.wait()

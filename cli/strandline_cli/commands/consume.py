@@ -1,10 +1,22 @@
-r"""`strandline consume`: prints records as lines of text or JSON.
+r"""`strandline consume`: prints the records of a topic as lines of text or JSON.
 
-Records are untrusted input. On a terminal, control characters and invalid UTF-8 are escaped, as in `\xff`. A file or a
-pipe receives the exact bytes.
+A Kafka consumer never ends by itself, but this command normally stops at the topic's current end. It works in two
+steps:
 
-The command first turns its positions into offsets (`_Bounds`), and `_Reader` then polls until each partition has reached
-its end. `consume_records` selects and formats the records, and `consume_losses` warns about missing ones.
+1. `_locate_bounds` turns the *positions* of --from and --to, such as `beginning`, `-10` or a time, into a start offset
+   and an end offset for each partition.
+2. `_Reader` polls a consumer and prints records until each partition has reached its end.
+
+With --follow there are no end offsets, and the command runs until Ctrl-C. With --group there are no start offsets,
+because the group resumes from its committed offsets. A partition then ends when librdkafka reports that the consumer
+has caught up.
+
+A consumer that reads only committed records cannot pass an open transaction. The command does not wait for the
+transaction. It stops before it, and tells the user that later records exist.
+
+`consume_records` selects and formats the records, and `consume_losses` warns about missing ones. Records are untrusted
+input, so on a terminal, control characters and invalid UTF-8 are escaped, as in `\xff`. A file or a pipe receives the
+exact bytes.
 """
 
 from __future__ import annotations
@@ -43,6 +55,7 @@ if TYPE_CHECKING:
     from strandline_cli.schemas.codec import Codec
 
 _POLL_S = 0.2
+"""How long one poll waits if no record is ready."""
 # This partition counts as unfinished until the group's first assignment arrives, so that the reader keeps polling.
 _PLACEHOLDER_PARTITION = -1
 
@@ -56,10 +69,15 @@ class _Bounds:
     ends: dict[Partition, int]
     """The first offsets that are not printed. Empty with --follow."""
     blocked: dict[Partition, int]
-    """The ends that an open transaction has lowered to its first offset."""
+    """The first offset of the oldest open transaction, for each partition in which it comes before the requested end.
+
+    In these partitions, `ends` has this offset instead of the requested one.
+    """
 
 
 class _Columns(click.ParamType[tuple[str, ...]]):
+    """The type of --show, which is a list of the columns to print before the value."""
+
     name = "columns"
 
     def convert(
@@ -104,6 +122,8 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     metavar="end|OFFSET|TIME",
     help="End position, in the same format as --from.  [default: the current end]",
 )
+# Kafka's console consumer has --from-beginning, and kcat has -e. Both describe the default, and are accepted for users
+# who are used to them.
 @click.option("--from-beginning", is_flag=True, hidden=True)
 @click.option("-e", "--exit", "ends", is_flag=True, hidden=True, expose_value=False)
 @click.option("-f", "--follow", is_flag=True, help="Wait for new records until Ctrl-C.")
@@ -183,8 +203,9 @@ def consume(
     partitions = _select_partitions(admin, topic, partition)
     bounds = _locate_bounds(target, admin, partitions, start, end, follow=follow, has_group=bool(group))
     settings: dict[str, Any] = {
+        # librdkafka then reports the end of each partition, at which the reader stops or a group commits.
         "enable.partition.eof": bool(group) or not follow,
-        "queued.max.messages.kbytes": 32 << 10,
+        "queued.max.messages.kbytes": 32 << 10,  # Fetch at most about 32 MiB ahead of the output.
     }
     if group:
         settings |= _group_settings(target)
@@ -206,10 +227,12 @@ def consume(
             if not has_reached_count:
                 _explain_end(target, admin, bounds, end)
         except KeyboardInterrupt:
+            # Ctrl-C is the normal way to end --follow. Otherwise it means that the output is incomplete.
             if not follow:
                 raise
         except BrokenPipeError:
-            # The reader closed the pipe, as `head` does. Python must not flush into it at exit.
+            # The next program in the pipeline has closed the pipe, as `head` does. Python flushes standard output at
+            # exit, which would fail again, so redirect it to the null device.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -222,13 +245,16 @@ def _select_partitions(admin: AdminClient, topic: str, chosen: int | None) -> li
 
 
 def _group_settings(target: Target) -> dict[str, str]:
-    """Return the user's choices of where a new group starts and whether it commits, as kcat and Kafka's script apply them.
+    """Return the user's settings for where a new group starts and whether it commits, which replace the defaults.
 
-    A file of `--properties` is often an application's, so its choices do not apply to this command.
+    A setting applies if it was typed on the command line, as in kcat. A setting from a file applies only if the file
+    was given with an option of Kafka's console consumer, because that script applies it too. A file of --properties
+    often belongs to an application, whose choices were not meant for this command.
     """
     is_kafka_script_file = has_option("--consumer.config") or has_option("--command-config")
     settings = {}
     for name in ("enable.auto.commit", "auto.offset.reset"):
+        # `optional` has the names of the settings that come only from the properties file.
         is_from_file = name in target.optional
         if name in target.settings and (is_kafka_script_file or not is_from_file):
             settings[name] = target.settings[name]
@@ -246,11 +272,11 @@ def _locate_bounds(
     has_group: bool,
 ) -> _Bounds:
     """Turn the positions into offsets, and print a note if no existing record lies between them."""
-    starts = {} if has_group else _locate(target, admin, partitions, start)
+    starts = {} if has_group else _locate_position(target, admin, partitions, start)
     ends: dict[Partition, int] = {}
     blocked: dict[Partition, int] = {}
     if not follow:
-        ends = _locate(target, admin, partitions, end or Position(Kind.END))
+        ends = _locate_position(target, admin, partitions, end or Position(Kind.END))
         blocked = _find_blocked(target, admin, ends)
     if starts and start.kind in (Kind.OFFSET, Kind.TIME):
         # If an open transaction limits the range, `_explain_end` reports that instead of --to.
@@ -258,10 +284,12 @@ def _locate_bounds(
     return _Bounds(starts, ends | blocked, blocked)
 
 
-def _locate(
+def _locate_position(
     target: Target, admin: AdminClient, partitions: list[Partition], position: Position
 ) -> dict[Partition, int]:
-    # A time or `-10` selects the same records whether or not it is clamped. An offset does not.
+    """Return the offset of a position in each partition. An offset outside the log is moved to the log's nearest end."""
+    # A time or `-10` selects the same records whether or not it is moved, so that needs no warning. A user who names an
+    # exact offset gets other records than expected, and must be told.
     is_absolute = position.kind is Kind.OFFSET and position.number >= 0
     return locate(target, admin, partitions, position, warn if is_absolute else lambda _: None)
 
@@ -285,7 +313,10 @@ def _note_empty_range(admin: AdminClient, starts: dict[Partition, int], ends: di
 
 
 def _explain_end(target: Target, admin: AdminClient, bounds: _Bounds, end: Position | None) -> None:
-    """Report the records that the user may have expected, but that follow the offsets at which the reader stopped."""
+    """After the last record, tell the user about later records that the user may have expected in the output.
+
+    Such records exist if an open transaction stopped the reader early, or if timestamps are out of order.
+    """
     if bounds.blocked:
         click.echo(
             f"stopped before an open transaction in {name_offsets(bounds.blocked)}; wait for later records "
@@ -297,7 +328,12 @@ def _explain_end(target: Target, admin: AdminClient, bounds: _Bounds, end: Posit
 
 
 def _warn_about_older(target: Target, admin: AdminClient, ends: dict[Partition, int], end_ms: int) -> None:
-    """Report older records after the end. Printing them would repeat them in a run that starts at the same time."""
+    """Warn if records from before the time of --to follow the offsets at which the reader stopped.
+
+    Producers set the timestamps, so an older record can follow a newer one, and the reader stops at the first record
+    that is too new. The older records are not printed, because a later run with the same time as --from would print
+    them again.
+    """
     try:
         older = find_older(target, admin, ends, end_ms)
     except click.ClickException as error:
@@ -311,7 +347,15 @@ def _warn_about_older(target: Target, admin: AdminClient, ends: dict[Partition, 
 
 
 class _Reader:
-    """Prints records until all assigned partitions have reached their end."""
+    """Polls a consumer, and prints the wanted records until every partition has reached its end.
+
+    Call `assign` to read from given offsets, or `join` to read as a member of a group. Then call `run` once.
+
+    A partition is finished when its last wanted record arrives, or when librdkafka reports the partition's end. Both
+    are needed, because the last offsets may have no record, as after a transaction marker. With `follow`, the reader
+    continues regardless. With `commit`, it stores the offset of each record that it has read, for the consumer to
+    commit.
+    """
 
     def __init__(
         self,
@@ -343,7 +387,8 @@ class _Reader:
         self._unfinished = {
             partition for partition, offset in starts.items() if not ends or offset < ends[partition]
         }
-        # A partition looks empty if all of its wanted records are unavailable.
+        # If the broker cannot read any of a partition's wanted records, the start equals the end, as for an empty
+        # partition. Only a fetch shows the difference, so such a partition is read too.
         self._unfinished |= {
             partition
             for partition, end in ends.items()
@@ -361,7 +406,9 @@ class _Reader:
             self._unfinished = {(partition.topic, partition.partition) for partition in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
-            # librdkafka reports no end for a partition whose position is after an open transaction.
+            # If the group has already committed past the start of an open transaction, librdkafka delivers neither
+            # records nor an end for the partition. The reader would wait until it times out, so it counts the partition
+            # as finished.
             with_open_transaction = [
                 partition for partition in partitions if (partition.topic, partition.partition) in blocked
             ]
@@ -386,9 +433,11 @@ class _Reader:
         return printed
 
     def _print_records(self, count: int | None, progress: ProgressLine) -> int:
+        """Print until all partitions are finished or `count` is reached, and return the number of records printed."""
         printed = scanned = 0
         output = sys.stdout.buffer
-        # The reader of a pipe may print to the same terminal. Then progress appears only while no record matches.
+        # Records must not be mixed into the progress line. They can reach its terminal directly, or through a pipe,
+        # which is not seekable. In both cases, the line is cleared before each record.
         shares_terminal = progress.is_enabled and (output.isatty() or not output.seekable())
         idle_since: float | None = None
         while (self._unfinished or self._follow) and (count is None or printed < count):
@@ -415,6 +464,8 @@ class _Reader:
             idle_since = None
             offset = int(message.offset() or 0)
             self._gaps.advance(topic_partition, offset, offset + 1)
+            # The consumer may deliver records after the end, while other partitions are still being read. They are
+            # ignored.
             end = self._ends.get(topic_partition)
             if end is None or offset < end:
                 scanned += 1
@@ -431,8 +482,13 @@ class _Reader:
         return printed
 
     def _handle_error(self, topic_partition: Partition, error: Any, offset: int) -> None:
+        """Handle an error event of the consumer, which is also how librdkafka reports the end of a partition.
+
+        A permanent error raises ClickException. A temporary one is ignored, because librdkafka retries.
+        """
         from confluent_kafka import KafkaError, TopicPartition
 
+        # librdkafka can report this denial even to a consumer without a group, so it is fatal only for a group member.
         if self._commit and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
             raise click.ClickException(explain(error))
         if error.code() == KafkaError.INCONSISTENT_GROUP_PROTOCOL:

@@ -1,9 +1,17 @@
-"""Warns on standard error when `consume` skips records because they were deleted or are unavailable.
+"""Warns on standard error when `strandline consume` skips records because they were deleted or are unavailable.
 
-A *gap* is a range of offsets that the consumer passes without receiving a record. Compaction and transaction markers
-leave harmless gaps. Two offsets of the partition reveal the others: the *log start*, which each fetch reports, and the
-*earliest offset*, which ListOffsets reports. Records below the log start were deleted. Records from the log start up to
-the earliest offset are *unavailable*: they were not deleted, but the broker cannot read them.
+A consumer that cannot get some records silently continues with later ones, so its output would look complete. This
+module watches for *gaps*, which are ranges of offsets that the consumer passes without receiving a record. Two offsets
+of the partition tell what a gap means: the *log start*, which each fetch reports, and the *earliest offset*, which
+ListOffsets reports. They are normally equal.
+
+    below the log start                         The records were deleted, for example by retention.
+    from the log start to the earliest offset   The records are *unavailable*. They were not deleted, but the broker
+                                                cannot read them, for example because the bucket has lost them.
+    from the earliest offset on                 The gap is harmless. Compaction or transactions have left it.
+
+`GapWatch` follows the consumer while it reads. Records can also be missing before the first one that the consumer
+receives, so the command first calls `watch_start`, or `watch_group_start` for a group.
 """
 
 from __future__ import annotations
@@ -27,11 +35,13 @@ if TYPE_CHECKING:
     from strandline_cli.client.connection import Target
 
 _CHECK_INTERVAL_S: Final = 1.0
+"""The pause between two ListOffsets requests that check gaps."""
 _MAX_UNCHECKED_GAPS: Final = 50_000
+"""With this many gaps waiting, the check does not wait for the end of the pause. That limits the memory for the gaps."""
 
 
 class _UncheckedGap(NamedTuple):
-    """Offsets without records, which are compacted unless ListOffsets shows that they are unavailable."""
+    """A gap that no deletion explains. It is harmless unless ListOffsets shows that its records are unavailable."""
 
     partition: Partition
     offsets: range
@@ -40,75 +50,94 @@ class _UncheckedGap(NamedTuple):
 
 
 class GapWatch:
-    """Notices the offsets that a consumer passes over without an error, and warns unless compaction explains them.
+    """Notices the gaps that a consumer passes, and warns about those whose records were deleted or are unavailable.
 
-    librdkafka keeps the log start of the last fetch, which reveals a deletion at once. Unavailable records also need the
-    earliest offset of ListOffsets (`client.gaps`). Compacted topics have many gaps, so one request checks several.
+    The reader calls `reset` for each assignment, `advance` for each record and each end of a partition,
+    `check_when_due` while it is idle, and `check` before it exits.
+
+    A deletion is reported at once, because librdkafka already has the log start of the last fetch. Detecting
+    unavailable records needs a ListOffsets request. A compacted topic has many gaps, so they are collected and checked
+    together.
     """
 
     def __init__(self, consumer: Consumer, admin: AdminClient, group: str | None) -> None:
         self._consumer = consumer
         self._admin = admin
         self._group = group
-        self._positions: dict[Partition, int] = {}
+        self._next_offsets: dict[Partition, int] = {}
         """The offset that is expected next in each partition from which something has arrived."""
         self._unread_starts: dict[Partition, int] = {}
         """The start offsets of the partitions from which nothing has arrived yet."""
-        self._before_start: dict[Partition, range] = {}
+        self._wanted_before_earliest: dict[Partition, range] = {}
         """The wanted offsets below the earliest offset, until the partition's first fetch shows why they are missing."""
-        self._unchecked: list[_UncheckedGap] = []
+        self._unchecked_gaps: list[_UncheckedGap] = []
         self._next_check_at = 0.0
+        """The monotonic time from which `check_when_due` may send the next request."""
 
     def reset(self, start_offsets: Mapping[Partition, int]) -> None:
-        """Begin a new assignment. The start offsets of a group are unknown, because other members may have read on."""
-        self._positions.clear()
+        """Forget the positions in the previous assignment, and note the offsets at which the consumer will start.
+
+        A group passes no start offsets. Other members may have read a partition in the meantime, so a jump is not a
+        gap.
+        """
+        self._next_offsets.clear()
         self._unread_starts = dict(start_offsets)
 
     def expect(self, wanted: Mapping[Partition, int], earliest: Mapping[Partition, int]) -> None:
-        """Note the offsets from which the user wants to read, for the partitions that may start after them."""
+        """Note the partitions in which the user wants records from before the earliest offset.
+
+        The consumer will start after those records. The log start in its first fetch then shows whether they are
+        unavailable.
+        """
         for partition, offset in wanted.items():
             missing = range(offset, earliest.get(partition, 0))
             if missing:
-                self._before_start[partition] = missing
+                self._wanted_before_earliest[partition] = missing
 
     def needs_fetch(self, partition: Partition) -> bool:
         """Return whether only a fetch can tell if wanted records of a partition are unavailable."""
-        return partition in self._before_start
+        return partition in self._wanted_before_earliest
 
     def advance(self, partition: Partition, offset: int, next_offset: int) -> None:
-        """Note a record, or the end of a partition, at `offset`."""
+        """Note that the consumer has reached `offset`, and look for a gap before it.
+
+        For a record, `next_offset` is the offset after it. For the end of a partition, `next_offset` equals `offset`.
+        """
+        # The first event of a partition is compared with `start`, and later ones with `expected`. The value that does
+        # not apply defaults to `offset`, which shows no gap.
         start = self._unread_starts.pop(partition, offset)
-        expected = self._positions.get(partition, offset)
-        self._positions[partition] = next_offset
-        if self._before_start and partition in self._before_start:
-            self._check_before_start(partition, offset)
+        expected = self._next_offsets.get(partition, offset)
+        self._next_offsets[partition] = next_offset
+        if self._wanted_before_earliest and partition in self._wanted_before_earliest:
+            self._check_wanted_before_earliest(partition, offset)
         if offset > start:
             self._note_gap(partition, range(start, offset))
         elif offset > expected + 1:  # A gap of one offset is usually a transaction marker.
             self._note_gap(partition, range(expected, offset))
 
     def check_when_due(self) -> None:
-        """Call `check` unless that would send too many requests."""
-        is_full = len(self._unchecked) >= _MAX_UNCHECKED_GAPS
-        if is_full or (self._unchecked and time.monotonic() >= self._next_check_at):
+        """Call `check` if gaps are waiting and `_CHECK_INTERVAL_S` has passed, or if too many are waiting."""
+        is_full = len(self._unchecked_gaps) >= _MAX_UNCHECKED_GAPS
+        if is_full or (self._unchecked_gaps and time.monotonic() >= self._next_check_at):
             self.check()
 
     def check(self) -> None:
         """Warn about the gaps since the last check whose records are unavailable."""
-        unchecked, self._unchecked = self._unchecked, []
+        unchecked, self._unchecked_gaps = self._unchecked_gaps, []
         if not unchecked:
             return
         earliest = known_offsets(self._admin, {gap.partition for gap in unchecked}, "earliest")
         self._next_check_at = time.monotonic() + _CHECK_INTERVAL_S
         for partition, offsets, log_start in unchecked:
-            # A consumer resumes at or after the earliest offset. A later one results from a deletion since the fetch.
+            # After unavailable records, a consumer resumes at or after the earliest offset. If the earliest offset is
+            # after the gap, records were deleted since the fetch, and the offset says nothing about this gap.
             if partition in earliest and earliest[partition] <= offsets.stop:
                 extent = Extent(log_start, earliest[partition], offsets.stop)
                 self._warn_about(partition, gaps.unavailable_in(offsets, extent))
 
-    def _check_before_start(self, partition: Partition, first_offset: int) -> None:
+    def _check_wanted_before_earliest(self, partition: Partition, first_offset: int) -> None:
         """After a partition's first fetch, warn if wanted records before its earliest offset are unavailable."""
-        missing = self._before_start.pop(partition)
+        missing = self._wanted_before_earliest.pop(partition)
         log_start = self._log_start(partition)
         if log_start >= 0:
             extent = Extent(log_start, missing.stop, first_offset)
@@ -117,9 +146,10 @@ class GapWatch:
     def _note_gap(self, partition: Partition, offsets: range) -> None:
         """Warn at once about the deleted part of a gap, and leave the rest for `check`."""
         log_start = max(self._log_start(partition), 0)
+        # The earliest offset is not known yet. With the log start in its place, only a deletion can be found.
         self._warn_about(partition, gaps.first_gap(offsets, Extent(log_start, log_start, offsets.stop)))
         if log_start < offsets.stop:
-            self._unchecked.append(_UncheckedGap(partition, offsets, log_start))
+            self._unchecked_gaps.append(_UncheckedGap(partition, offsets, log_start))
             self.check_when_due()
 
     def _log_start(self, partition: Partition) -> int:
@@ -156,7 +186,8 @@ def watch_start(
         return
     earliest = starts if position.kind is Kind.BEGINNING else known_offsets(admin, starts, "earliest")
     is_absolute = position.kind is Kind.OFFSET and position.number >= 0
-    # For any other position, unavailable records may be wanted if it has selected the first readable offset.
+    # An absolute offset says where the wanted records begin. A time or `-10` does not. If such a position has selected
+    # the earliest offset, any record before that offset may have been wanted, so the wanted records begin at 0.
     wanted_offset = position.number if is_absolute else 0
     wanted = {
         partition: wanted_offset for partition, offset in starts.items() if offset == earliest.get(partition)
@@ -167,7 +198,10 @@ def watch_start(
 def watch_group_start(
     watch: GapWatch, target: Target, admin: AdminClient, name: str, partitions: Sequence[Partition]
 ) -> None:
-    """Warn if a group is about to resume from deleted offsets. A failure does not prevent consuming."""
+    """Warn if a group's committed offsets point at deleted records, and prepare the warning about unavailable ones.
+
+    If the offsets cannot be read, there is no warning, and the command still consumes.
+    """
     from strandline_cli.client.admin.all_groups import AllGroups
     from strandline_cli.client.admin.groups import committed_offsets
     from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
@@ -182,7 +216,8 @@ def watch_group_start(
             lost_by_partition[partition] = earliest_offset - committed[partition]
     if not lost_by_partition:
         return
-    # The coordinator knows whether a gap had records. If it does not respond, the gap is the best estimate.
+    # Offsets overstate the loss if some of them had no record. The coordinator has the true number, so use that if it
+    # is lower. If the coordinator does not respond, the number of offsets is the best estimate.
     with contextlib.suppress(click.ClickException), contextlib.closing(ProtocolAdmin(target)) as protocol:
         groups = AllGroups(target, admin, protocol)
         for row in groups.partition_lags(groups.find(name)):

@@ -1,7 +1,16 @@
-"""`strandline dev`: runs a whole cluster on one machine.
+"""`strandline dev`: runs a whole cluster on one machine, without Kubernetes.
 
-This module starts the broker processes before it imports `session` and other slow modules, so that the brokers recover
-their logs while the supervisor is still importing.
+The command's process becomes the *supervisor*, which runs each broker as a child process and does the work that
+Kubernetes and the operator do elsewhere. This module covers the start:
+
+1. Check the options, so that a mistake is reported before anything is stored or started.
+2. Lock the data directory, stop any brokers that an earlier supervisor left behind, and read the stored cluster.
+3. Choose the ports and the bucket.
+4. Start the broker processes.
+5. Hand over to `strandline_cli.dev.session`, which supervises the brokers until the user stops the cluster.
+
+The session and other slow modules are imported only after step 4, so that the brokers recover their logs while the
+supervisor is still importing.
 """
 
 from __future__ import annotations
@@ -41,6 +50,7 @@ from strandline_cli.store.layout import (
 from strandline_tiered.stores.bucket_url import URL_FORMS
 
 _WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
+"""The hosts that mean "listen on every address of this machine"."""
 _PLAINTEXT = "PLAINTEXT://"
 _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 
@@ -159,6 +169,8 @@ def dev(
     plaintext, other_listeners = _split_plaintext(listeners)
     layout = DataDir(data_dir)
     processes: list[BrokerProcess] = []
+    # `choose_ports` fills this with sockets that keep each broker's ports bound, so that no other process takes a port
+    # before the broker listens on it.
     reserved_ports: dict[int, ExitStack] = {}
     try:
         _lock_and_prepare(layout)
@@ -199,7 +211,8 @@ def dev(
         raise click.ClickException(str(error)) from error
     finally:
         for process in processes:
-            process.signal(9)  # After a clean shutdown, no process is left.
+            # SIGKILL keeps a broker from outliving a failed session. After a clean shutdown, all have already exited.
+            process.signal(9)
         for sockets in reserved_ports.values():
             sockets.close()
         layout.release()
@@ -207,14 +220,21 @@ def dev(
 
 
 def _lock_and_prepare(layout: DataDir) -> None:
-    """Lock the data directory and prepare it for new brokers. Raises LayoutError."""
+    """Lock the data directory, stop the brokers of an earlier supervisor, and create a missing token file.
+
+    Raises LayoutError, for example if another supervisor has the lock.
+    """
     layout.acquire()
     stop_orphans(layout, _note)
     layout.ensure_token()
 
 
 def _read_cluster(layout: DataDir, brokers: int | None, manifests: Path | None) -> Stored:
-    """Return the stored state, or that of a new cluster with the size in its manifest. Raises LayoutError."""
+    """Return the stored state of the cluster, with the number of brokers to start. Raises LayoutError.
+
+    `brokers` is the value of --brokers. A new cluster has no stored size, so without that option it gets the size that
+    the Cluster manifest in `manifests` declares.
+    """
     if manifests is None or layout.store_file.exists():
         return read_stored(layout, brokers)
     from strandline_cli.dev.first_start import declared_brokers
@@ -224,7 +244,10 @@ def _read_cluster(layout: DataDir, brokers: int | None, manifests: Path | None) 
 
 
 def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
-    """Return the number of brokers to store; None keeps the cluster's number."""
+    """Return the number of brokers to store in the Cluster, or None to keep its current number.
+
+    If the cluster cannot shrink to --brokers, it still starts, with its current size and a warning.
+    """
     if stored.scale_down_problem:
         _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
         return None
@@ -234,6 +257,7 @@ def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
 
 
 def _check_assignments(assignments: tuple[str, ...]) -> None:
+    """Raise UsageError for a --config option that is malformed, is invalid, or sets a key that the supervisor controls."""
     for assignment in assignments:
         key, equals, _ = assignment.partition("=")
         if not equals or not key.strip():
@@ -243,7 +267,7 @@ def _check_assignments(assignments: tuple[str, ...]) -> None:
                 f"--config {key}: is controlled by {RESERVED_SETTINGS[normalize_key(key)]}"
             )
     if assignments:
-        _check_values(assignments)
+        _check_values(assignments)  # Its imports are slow, so a start without --config skips it.
 
 
 def _check_values(assignments: tuple[str, ...]) -> None:
@@ -262,6 +286,7 @@ def _check_values(assignments: tuple[str, ...]) -> None:
 
 
 def _check_listeners(listeners: tuple[str, ...]) -> None:
+    """Raise UsageError for a --listener option that is malformed or has the name of the brokers' internal listener."""
     for listener in listeners:
         match = _LISTENER.fullmatch(listener)
         if match is None:
@@ -276,7 +301,11 @@ def _check_listeners(listeners: tuple[str, ...]) -> None:
 
 
 def _split_plaintext(listeners: tuple[str, ...]) -> tuple[_Address | None, tuple[str, ...]]:
-    """Return the address that `--listener PLAINTEXT://...` gives, if there is one, and the other listeners."""
+    """Return the address of the PLAINTEXT listener, or None if no --listener option gives one, and the other listeners.
+
+    Every broker has a PLAINTEXT listener. An option with this name therefore replaces the address from --host and
+    --port, whereas any other name adds a listener.
+    """
     plaintexts = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
     if len(plaintexts) > 1:
         raise click.UsageError(
@@ -331,6 +360,7 @@ def is_loopback(host: str) -> bool:
 
 
 def _default_advertised_host(host: str, plaintext: _Address | None) -> str:
+    """Return the host that brokers give to clients if --advertise is not set. A client cannot connect to a wildcard."""
     if plaintext is not None:
         return plaintext.host
     return "127.0.0.1" if host in _WILDCARDS else host

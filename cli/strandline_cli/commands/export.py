@@ -1,4 +1,14 @@
-"""`strandline export`: writes the committed records of a topic to a Parquet file, from the brokers or from the bucket."""
+"""`strandline export`: writes the committed records of a topic to a Parquet file.
+
+The records come from one of two *sources*. By default, the command fetches them from running brokers. With --bucket, it
+reads the segments in the bucket of tiered storage. That needs no broker, but lacks the records that have not been
+uploaded yet. Both sources have the same interface, and are passed around as an `OpenSource`, which is a function that
+opens one.
+
+This module checks the options, shows the progress and prints the result. The package `strandline_cli.export` reads,
+decodes and writes the records. It needs pyarrow, which is an optional dependency, so those modules are imported only
+after `require_arrow` has confirmed that pyarrow is installed.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +55,9 @@ _BUCKET_PARAMETERS: Final = (
     "ca_file",
     "credentials_directory",
 )
+"""The options that apply only with --bucket, by their parameter names."""
 _BROKER_PARAMETERS: Final = ("server", "data_dir", "client_settings", "properties")
+"""The options that apply only without --bucket."""
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
 
 
@@ -67,7 +79,11 @@ def bucket_source(choice: BucketChoice, cluster_id: UUID | None) -> OpenSource:
 
 
 def _source_options(command: Command) -> Command:
-    """Add the options of both sources, and pass `choose_source`, which returns the source that they select."""
+    """Add the options of both sources to a command, and reject a mix of them.
+
+    Instead of these options, the command receives `choose_source`, a function that returns the selected source. The
+    command calls it after it has checked its other arguments.
+    """
 
     @functools.wraps(command)
     def run(*, target: Target, bucket: str | None, **options: Any) -> Any:
@@ -89,7 +105,8 @@ def _source_options(command: Command) -> Command:
         click.option(
             "--cluster", type=click.UUID, metavar="ID", help="The cluster to read, if the bucket has several."
         ),
-        # Unlike in `strandline tier`, no environment variable sets it, because a bucket lacks the newest records.
+        # `strandline tier` also takes its bucket from an environment variable. An export does not, because a forgotten
+        # variable would silently select a source that lacks the newest records.
         click.option("--bucket", metavar="DIR|URL", help="Read from this bucket instead of the brokers."),
     ):
         run = option(run)
@@ -97,7 +114,10 @@ def _source_options(command: Command) -> Command:
 
 
 def _reject_on_command_line(names: Sequence[str], problem: str) -> None:
-    """Raise UsageError if the command line has one of these parameters. Values from the environment are ignored."""
+    """Raise UsageError if the user typed an option for one of these parameters. `problem` completes the message.
+
+    A value from an environment variable is tolerated, because it may be meant for other commands.
+    """
     ctx = click.get_current_context()
     for parameter in ctx.command.params:
         is_on_command_line = (
@@ -208,10 +228,12 @@ def export(
     for warning in reader.plan.warnings:
         warn(warning)
     totals = _Totals()
-    with _exit_on_signals(), contextlib.closing(_count_rows(reader, totals)) as batches:
+    with _exit_on_signals(), contextlib.closing(_read_with_progress(reader, totals)) as batches:
         parquet.write_file(path, reader.schema, batches)
     click.echo(
-        printable(f"wrote {_counted(totals.rows, 'row')} to {path}, with {_counted(totals.errors, 'error')}")
+        printable(
+            f"wrote {_count_with_noun(totals.rows, 'row')} to {path}, with {_count_with_noun(totals.errors, 'error')}"
+        )
     )
     if totals.first_error:
         warn(f"the columns error and raw show what was not decoded; the first is {totals.first_error}")
@@ -224,6 +246,11 @@ def _choose_decoding(
     schema_registry: str | None,
     schema_registry_properties: Path | None,
 ) -> Decoding:
+    """Return how keys and values become columns, according to the options. Raises UsageError.
+
+    `schema` is an earlier export. JSON then gets the column types of that file, so that both files can be queried
+    together.
+    """
     from strandline_cli.export.parquet import read_column_type
     from strandline_cli.export.reader import Decoding
 
@@ -244,7 +271,7 @@ def _choose_decoding(
 
 
 def _print_bucket_ends(plan: Plan) -> None:
-    """Show how recent the bucket is."""
+    """Print each partition's end in the bucket and the time of its upload, which show how recent the export is."""
     table = []
     for partition, state in plan.snapshot.partitions.items():
         written = "nothing uploaded" if state.uploaded_at_ms is None else format_time(state.uploaded_at_ms)
@@ -254,6 +281,8 @@ def _print_bucket_ends(plan: Plan) -> None:
 
 @dataclass
 class _Totals:
+    """The numbers for the command's last message, summed over the batches that have been written."""
+
     rows: int = 0
     errors: int = 0
     """The number of rows that have an error."""
@@ -262,6 +291,7 @@ class _Totals:
 
     def add(self, batch: pa.RecordBatch) -> None:
         self.rows += len(batch)
+        # The column `error` is null in every row that was decoded.
         self.errors += len(batch) - batch["error"].null_count
         if self.errors and not self.first_error:
             row = batch["error"].is_valid().index(value=True).as_py()
@@ -270,8 +300,11 @@ class _Totals:
             )
 
 
-def _count_rows(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatch]:
-    """Yield the rows, add them to the totals, and show the progress on a terminal."""
+def _read_with_progress(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatch]:
+    """Yield the reader's batches of rows, add each to `totals`, and show the progress on a terminal.
+
+    The reader's warnings are printed at the end, when they cannot be mixed into the progress line.
+    """
     offset_count = sum(map(len, reader.plan.ranges.values()))
     progress = ProgressLine()
     warnings: list[str] = []
@@ -288,16 +321,20 @@ def _count_rows(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatc
         warn(warning)
 
 
-def _counted(count: int, noun: str) -> str:
+def _count_with_noun(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 @contextlib.contextmanager
 def _exit_on_signals() -> Iterator[None]:
-    """Turn the signals that would end the process at once into SystemExit, so that the temporary file is removed."""
+    """Turn SIGTERM and SIGHUP into SystemExit while the block runs.
+
+    By default, these signals end the process at once, which would leave the export's temporary file behind. An
+    exception lets the writer remove the file.
+    """
 
     def stop(number: int, _frame: FrameType | None) -> None:
-        raise SystemExit(128 + number)
+        raise SystemExit(128 + number)  # Shells report a process that a signal has ended with this code.
 
     handled = []
     # Only the main thread may set handlers. A signal that is ignored or already handled keeps its handler.

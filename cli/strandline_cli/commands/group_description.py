@@ -1,7 +1,12 @@
 """Reads and prints the details that `strandline groups describe` shows.
 
-The two types of groups are shown differently. In a consumer group, each partition has a committed offset and at most one
-member. In a share group, a partition has a start offset and any number of members, so the members get their own table.
+`read_description` collects a `GroupDescription` from the brokers. `print_description` shows it as text, and
+`description_json` turns it into the document for `-o json`.
+
+The two types of groups are shown differently. In a consumer group, each partition has a committed offset and at most
+one member, its *owner*, so one table has both. In a share group, a partition has a start offset and any number of
+members, so the members get their own table. A share group also reports its *dropped* records, which are those that it
+gave up on without keeping them in a dead-letter topic.
 """
 
 from __future__ import annotations
@@ -27,7 +32,10 @@ class GroupDescription:
     group: Group
     partitions: list[PartitionLag]
     dropped_records: Mapping[Partition, int]
-    """The records that a share group has dropped since the leaders started. It lacks the unknown counts."""
+    """How many records a share group has dropped in each partition since its leader started.
+
+    A partition is absent if its count is unknown. The mapping is empty for a consumer group.
+    """
     config: Mapping[str, str] | None
     """The configs that the group sets, or None if they cannot be read."""
 
@@ -47,7 +55,7 @@ class GroupDescription:
 
 
 def read_description(cluster: AllGroups, group: Group, config: Mapping[str, str] | None) -> GroupDescription:
-    """Read a group's progress from the brokers. Raises ClickException."""
+    """Read a group's progress from the brokers. `config` has the group's configs, or None. Raises ClickException."""
     partitions = cluster.partition_lags(group)
     dropped_records: dict[Partition, int] = {}
     if group.type == SHARE:
@@ -74,6 +82,7 @@ def print_description(description: GroupDescription) -> None:
 
 
 def _print_consumer_partitions(group_name: str, partitions: list[PartitionLag]) -> None:
+    """Print a consumer group's table, and then how to recover the records that its consumers have skipped, if any."""
     if not partitions:
         return
     print_with_losses(
@@ -91,6 +100,7 @@ def _print_consumer_partitions(group_name: str, partitions: list[PartitionLag]) 
 
 
 def _print_share_partitions(description: GroupDescription) -> None:
+    """Print a share group's table, the total of its dropped records, and its dead-letter topic."""
     partitions = description.partitions
     if not partitions:
         return
@@ -101,6 +111,7 @@ def _print_share_partitions(description: GroupDescription) -> None:
     )
     counts = [description.dropped_in(progress) for progress in partitions]
     known_counts = [count for count in counts if count is not None]
+    # A sum of only some partitions could hide dropped records, so one unknown count makes the total unknown.
     total = "unknown" if None in counts else str(sum(known_counts))
     click.echo(f"records dropped since the leaders started: {total}")
     if description.config is not None:
@@ -120,6 +131,7 @@ def _progress_cells(progress: PartitionLag) -> list[object]:
 
 
 def _owner_cells(progress: PartitionLag) -> list[object]:
+    """Return the cells CLIENT and HOST for a partition of a consumer group. Both are None if it is not assigned."""
     if not progress.members:
         return [None, None]
     owner = progress.members[0]
@@ -127,7 +139,7 @@ def _owner_cells(progress: PartitionLag) -> list[object]:
 
 
 def _host(member: Member) -> str | None:
-    """Return a member's address. Kafka reports it in Java's notation, as in `/10.0.0.1`."""
+    """Return a member's address without the slash of Java's notation, in which Kafka reports it, as in `/10.0.0.1`."""
     return member.host.removeprefix("/") if member.host else member.host
 
 
@@ -151,6 +163,7 @@ def description_json(description: GroupDescription) -> dict[str, Any]:
 
 
 def _partition_json(description: GroupDescription, progress: PartitionLag) -> dict[str, Any]:
+    """Return a partition's JSON. `client` and `host` describe its owner, so they are always null for a share group."""
     document: dict[str, Any] = {
         "topic": progress.topic,
         "partition": progress.partition,

@@ -1,7 +1,11 @@
-"""Reads and prints the rows of `strandline groups list`.
+"""Reads and prints the rows of `strandline groups list`, with one row for each group.
 
-Brokers list a group even if the user may not describe it, or if its coordinator does not respond. Such a group still
-gets a row, with only its name, type and state.
+`read_summaries` needs three steps: it lists the groups, describes them to get their members, and reads their offsets to
+compute their progress. `print_summaries` prints the result as a table.
+
+The later steps can fail for a group that the first step has listed, if the user may not describe the group or its
+coordinator does not respond. One such group must not hide all others. It still gets a row with its name, type and
+state, and a warning explains why its lag is missing.
 """
 
 from __future__ import annotations
@@ -24,9 +28,9 @@ class GroupSummary:
 
     listing: GroupListing
     description: Group | None
-    """None if the group could not be described."""
+    """The group with its members and its coordinator, or None if it could not be described."""
     progress_by_topic: Mapping[str, TopicProgress] | None
-    """None if the group's offsets could not be read."""
+    """The group's progress in each topic that it reads, or None if its offsets could not be read."""
 
     @property
     def name(self) -> str:
@@ -57,6 +61,7 @@ class GroupSummary:
         """The records that existed when the group's consumers jumped over them."""
         if self.progress_by_topic is None:
             return None
+        # Skipped records are summed by the same rule as lost ones: an unknown count does not hide a known one.
         return total_lost(topic.skipped for topic in self.progress_by_topic.values())
 
     def to_json(self) -> dict[str, Any]:
@@ -73,12 +78,16 @@ class GroupSummary:
 
 
 def read_summaries(cluster: AllGroups, names: Sequence[str]) -> list[GroupSummary]:
-    """Return the named groups, or all groups, sorted by name. Raises ClickException for an unknown name."""
+    """Return the named groups, or all groups if `names` is empty, sorted by name.
+
+    This prints a warning if the progress of some groups cannot be read. Raises ClickException for an unknown name.
+    """
     listings = cluster.listings()
     for name in names:
         if name not in listings:
             raise no_group(name, listings)
     selected_names = sorted(names or listings)
+    # If the user has named a group, a failure to describe it is an error. In a list of all groups, it is not.
     descriptions = cluster.describe([listings[name] for name in selected_names], skip_failed=not names)
     progress = cluster.topic_progress(descriptions)
     omitted_count = len(selected_names) - len(progress)
@@ -108,10 +117,12 @@ def print_summaries(groups: Sequence[GroupSummary], *, wide: bool) -> None:
 
 
 def _basic_cells(group: GroupSummary) -> list[object]:
+    """Return the cells GROUP, STATE, LAG and TOPICS."""
     return [group.name, group.listing.state, group.lag, ",".join(group.topics)]
 
 
 def _wide_cells(group: GroupSummary) -> list[object]:
+    """Return the cells MEMBERS, COORDINATOR and TYPE."""
     description = group.description
     if description is None:
         return [None, None, group.listing.type]
@@ -120,6 +131,7 @@ def _wide_cells(group: GroupSummary) -> list[object]:
 
 
 def _warn_about_unknown_lag(groups: Sequence[GroupSummary]) -> None:
+    """Warn about the groups that have no total lag because the lag of some partition is unknown, as when it is offline."""
     # `read_summaries` has already warned about the groups without any progress.
     names = [group.name for group in groups if group.progress_by_topic is not None and group.lag is None]
     if names:

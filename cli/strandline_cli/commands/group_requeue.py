@@ -1,8 +1,15 @@
-"""`strandline groups requeue`: writes the jobs of a share group's dead letters to their queue again.
+"""`strandline groups requeue`: gives the jobs that a share group has failed to process another try.
 
 A *queue* is a topic that a share group reads, and a *job* is one of its records. If the group gives up on a job, the
-broker writes a *letter* about it to the group's dead-letter topic. This module checks the arguments and prints the
-report. `strandline_cli.requeue` reads the letters and writes the jobs.
+broker writes a *letter* about it to the group's dead-letter topic. Once the cause is fixed, this command reads the
+letters, and writes their jobs to the end of the queue again.
+
+The command remembers which letters it has handled as the committed offsets of a consumer group, the *progress group*. A
+second run therefore continues where the first one stopped. A letter whose job cannot simply be written again gives a
+`Finding`, which the command prints as a warning.
+
+This module checks the arguments, warns about side effects, and prints the report. `strandline_cli.requeue` reads the
+letters and writes the jobs.
 """
 
 from __future__ import annotations
@@ -38,6 +45,7 @@ if TYPE_CHECKING:
     from strandline_cli.requeue.run import Request
 
 _MAX_NAMED_GROUPS: Final = 10
+"""The most groups that the warning about other readers of the queue lists by name."""
 _PROGRESS_INTERVAL_S: Final = 0.25
 _LABELS: Final = {
     Outcome.SKIPPED: "skipped",
@@ -45,6 +53,7 @@ _LABELS: Final = {
     Outcome.WITHOUT_HEADERS: "requeued without the job's headers",
     Outcome.BLOCKED: "blocked",
 }
+"""How a warning names the outcome of a letter. `Outcome` explains each."""
 
 
 @click.command()
@@ -84,12 +93,13 @@ def requeue(group: str, queue: str, dry_run: bool, output: str, target: Target) 
     _warn_about_other_readers(admin, cluster, request)
 
     def print_finding(finding: Finding) -> None:
-        # A topic that many groups share can have any number of their letters.
+        # Many groups can share one dead-letter topic, and all letters of the others are skipped. The warnings about
+        # skipped letters are therefore limited, so that they do not bury the other warnings.
         if finding.outcome is not Outcome.SKIPPED or report.counts[Outcome.SKIPPED] <= MAX_LISTED:
             warn(f"{_name_letters(request, finding)}: {_LABELS[finding.outcome]}: {finding.message}")
 
     report = Report(print_finding)
-    failure = _run(request, target, report)
+    failure = _run_requeue(request, target, report)
     _print_report(request, report, failure, output)
     if failure:
         raise click.ClickException(failure)
@@ -98,6 +108,7 @@ def requeue(group: str, queue: str, dry_run: bool, output: str, target: Target) 
 
 
 def _letter_topic(admin: AdminClient, group: str) -> str:
+    """Return the name of a group's dead-letter topic. Raises ClickException if it has none or its configs are hidden."""
     configs, omitted = describe_configs(admin, [group], check_permission=False)
     if group in omitted:
         raise click.ClickException(f"the configs of the group {group} are unknown, because {omitted[group]}")
@@ -124,6 +135,7 @@ def _check_queue(admin: AdminClient, queue: str) -> None:
 
 
 def _warn_about_other_readers(admin: AdminClient, cluster: AllGroups, request: Request) -> None:
+    """Warn that the queue's other groups will get the jobs again, even if they have already processed them."""
     listings = [listing for name, listing in cluster.listings().items() if name != request.group]
     progress = cluster.topic_progress(cluster.describe(listings, skip_failed=True), [request.queue])
     readers = sorted(name for name, topics in progress.items() if request.queue in topics)
@@ -134,12 +146,17 @@ def _warn_about_other_readers(admin: AdminClient, cluster: AllGroups, request: R
         warn(
             f"{request.queue} has {plural(len(readers), 'other group')}, which will get the jobs again too: {names}"
         )
+    # The list of readers may be incomplete. Some groups could not be read, or the user lacks Describe on the cluster,
+    # in which case brokers list only the groups that the user may describe.
     if len(progress) < len(listings) or not is_permitted_on_cluster(admin, "DESCRIBE"):
         note(f"groups that you cannot describe may read {request.queue}, and would get the jobs again too")
 
 
-def _run(request: Request, target: Target, report: Report) -> str | None:
-    """Fill in the report. Return why the run ended early, if it did."""
+def _run_requeue(request: Request, target: Target, report: Report) -> str | None:
+    """Write the jobs again, and record the results in `report`. Return why the run ended early, or None if it did not.
+
+    A failure or Ctrl-C is returned instead of raised, so that the caller can still print how many jobs were written.
+    """
     import asyncio
 
     from strandline_broker.seams.clock import SystemClock
@@ -179,13 +196,15 @@ def _run(request: Request, target: Target, report: Report) -> str | None:
 
 
 def _name_letters(request: Request, finding: Finding) -> str:
+    """Return the location of a finding's letters for a message, such as `letters 4 to 7 of dlq.mailers-0`."""
     first, last = finding.offsets[0], finding.offsets[-1]
     offsets = f"letter {first}" if first == last else f"letters {first} to {last}"
     return f"{offsets} of {request.letter_topic}-{finding.partition}"
 
 
 def _print_report(request: Request, report: Report, failure: str | None, output: str) -> None:
-    if print_object(output, _report_json(request, report, failure), [f"group/{request.group}"]):
+    has_printed = print_object(output, _report_json(request, report, failure), [f"group/{request.group}"])
+    if has_printed:
         return
     text = f"{plural(report.requeued, 'job')} written to {request.queue}"
     if skipped := report.counts[Outcome.SKIPPED]:
@@ -219,6 +238,11 @@ def _report_json(request: Request, report: Report, failure: str | None) -> dict[
 
 
 def _explain_incomplete(request: Request, report: Report, options: ClusterOptions) -> str:
+    """Return the error message for a run that could not write every job in full.
+
+    A blocked letter stops its partition in every run. The message therefore includes the command that gives up on this
+    letter, by moving the progress group past it.
+    """
     from strandline_cli.requeue.progress import progress_group
 
     lines = []
@@ -227,6 +251,7 @@ def _explain_incomplete(request: Request, report: Report, options: ClusterOption
     if without_headers := report.counts[Outcome.WITHOUT_HEADERS]:
         lines.append(f"the headers of {plural(without_headers, 'job')} cannot be recovered")
     progress_group_name = progress_group(request.group, request.queue)
+    # The suggested command omits any option that could contain a secret, so the user is told to add those.
     additions = f" (add your {', '.join(options.omitted)})" if options.omitted else ""
     for finding in report.findings:
         if finding.outcome is Outcome.BLOCKED:

@@ -1,9 +1,16 @@
-"""`strandline groups reset`: moves the offsets of consumer groups and share groups.
+"""`strandline groups reset`: moves the offsets of consumer groups and share groups, to repeat or to skip records.
 
-The borrowed spellings keep the meaning that they have in their own tools:
+The command first plans the reset of every named group, which checks that the group has no members and finds its new
+offsets. Only then does it change anything, so a mistake in the last name does not leave the first group moved.
 
-- Kafka's `--reset-offsets` only previews without `--execute`. `--to-datetime` is in UTC, and `--to-offset` is absolute.
-- rpk's `seek` reads a number with the digits of a time since 1970 as that time, and moves whole topics.
+The command can also be typed as in Kafka's kafka-consumer-groups.sh and in Redpanda's rpk, and `is_spelled` tells which
+*spelling* the user chose. A command that is copied from one of these tools must not do something else here, so each
+spelling keeps the meaning that it has there:
+
+- Kafka's `--reset-offsets` only previews unless `--execute` is given. `--to-datetime` is in UTC, and `--to-offset` is
+  always an absolute offset.
+- rpk's `seek` reads a long number, such as 1700000000, as a time since 1970 instead of an offset. It also moves all
+  partitions of the group's topics, including those in which the group has no offset.
 """
 
 from __future__ import annotations
@@ -42,7 +49,9 @@ if TYPE_CHECKING:
 
 Command = Callable[..., Any]
 _MAX_NAMED_CLIENTS = 5
+"""The most client ids that the error about a group with members lists."""
 _KAFKA_SPELLINGS = ("--reset-offsets", "--reset-offset", "reset-offsets", "reset-offset")
+"""The names of this command that select the behavior of Kafka's script."""
 
 
 class _Reset(NamedTuple):
@@ -52,10 +61,15 @@ class _Reset(NamedTuple):
     before: Mapping[Partition, int | None]
     """The current offsets. A share group's start offset is None if it is unknown."""
     after: Offsets
+    """The new offsets, for only the partitions that the reset moves."""
 
 
 def _position_options(command: Command) -> Command:
-    """Add `--to` and Kafka's options for a position, and pass the only one that is given as `position`."""
+    """Add --to, and the hidden options with which Kafka's script gives a position.
+
+    The command receives one argument, `position`. It is a usage error if the options give no position, or different
+    ones.
+    """
 
     @functools.wraps(command)
     def run(*, to: Position | None, to_earliest: bool, to_latest: bool, **options: Any) -> Any:
@@ -156,12 +170,13 @@ def reset(
         warn("this is a preview, and no offset changes; add --execute to reset the offsets")
         dry_run = True
     admin, cluster = connect(target)
+    # A script has no terminal and cannot respond to a prompt, so its reset proceeds without one.
     should_prompt = not yes and not dry_run and sys.stdin.isatty()
     selected = _selected_partitions(admin, topics, numbers)
     # Validate every group before changing any.
     plans = []
     for name in names:
-        group = _group_to_reset(cluster, name, group_type, may_create=bool(topics), dry_run=dry_run)
+        group = _find_group_to_reset(cluster, name, group_type, may_create=bool(topics), dry_run=dry_run)
         before = {} if group.state == DEAD else cluster.offsets(group)
         partitions = selected or _default_partitions(admin, before)
         _reject_lost_partitions(admin, partitions)
@@ -184,7 +199,10 @@ def reset(
 
 
 def _selected_partitions(admin: AdminClient, topics: Sequence[str], numbers: Sequence[int]) -> set[Partition]:
-    """Return the partitions that the options name. Raises ClickException if one does not exist."""
+    """Return the partitions that --topic and --partition name, or an empty set without --topic.
+
+    Raises ClickException if a topic or a partition does not exist.
+    """
     selected = set()
     for topic in topics:
         count = len(find_topic(admin, topic).partitions)
@@ -208,7 +226,10 @@ def _default_partitions(admin: AdminClient, offsets: Mapping[Partition, int | No
 
 
 def _reject_lost_partitions(admin: AdminClient, partitions: Collection[Partition]) -> None:
-    """Raise ClickException if a partition has no replicas, because a request for its offsets could only time out."""
+    """Raise ClickException if one of the partitions has lost all its replicas.
+
+    No broker can report the offsets of such a partition, so without this check the user would get only a timeout.
+    """
     topics = admin.list_topics(timeout=TIMEOUT_S).topics
     for name in sorted({topic for topic, _ in partitions} & topics.keys()):
         lost = [
@@ -220,17 +241,25 @@ def _reject_lost_partitions(admin: AdminClient, partitions: Collection[Partition
             raise click.ClickException(describe_lost_partitions(name, lost))
 
 
-def _group_to_reset(
+def _find_group_to_reset(
     cluster: AllGroups, name: str, group_type: str | None, *, may_create: bool, dry_run: bool
 ) -> Group:
-    """Return the group, or a DEAD one of the type to create. Raises ClickException if it cannot be reset."""
+    """Return the named group. Raises ClickException if it cannot be reset.
+
+    If the group does not exist and `may_create` is set, the result is a placeholder with the state DEAD and the type
+    from --type. Setting the placeholder's offsets creates the group.
+
+    Brokers reject a reset while a group has members, so that is an error here too, except in a `dry_run`.
+    """
     group = cluster.get(name)
     if group is None:
         if not may_create:
             raise click.ClickException(
                 f"{no_group(name, cluster.listings()).message}, or create it with --topic"
             )
-        return Group(name, group_type or "consumer", DEAD, None, "", [])
+        return Group(
+            name, type=group_type or "consumer", state=DEAD, coordinator=None, assignor="", members=[]
+        )
     actual_type = SHARE if group.type == SHARE else "consumer"
     if group_type not in (None, actual_type):
         raise click.ClickException(
@@ -248,6 +277,7 @@ def _group_to_reset(
 
 
 def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
+    """Warn if the reset does more than move offsets: if it creates a group, or discards a share group's delivery state."""
     from strandline_cluster.validation.schema import did_you_mean
 
     if group.state == DEAD:
@@ -260,6 +290,7 @@ def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
 
 
 def _print_moves(plan: _Reset, column: str) -> None:
+    """Print the old and the new offset of each partition. `column` is the heading of the new offsets."""
     rows = [
         (*partition, plan.before.get(partition), offset) for partition, offset in sorted(plan.after.items())
     ]
