@@ -1,16 +1,27 @@
 """Builds the cluster overview that the status page displays.
 
-The broker that receives the request knows the cluster's objects, and queries the other brokers for their local data:
+The page sends its request to one broker, but no single broker has all the data. Every broker knows the leaders and
+replicas of all partitions, from its *view* (its cached copy of the cluster's Kubernetes objects). Other data is local:
+the sizes and byte rates of a broker's replicas, its disk usage, and the lags of the groups that it coordinates. This
+local data is the broker's *share* of the overview. The term is unrelated to Kafka's share groups, which appear here only
+in the fields `share_losses` and `share_failures` and in `Overview.deliveries`.
 
     page ──/v1/overview──▶ broker ──/v1/share──▶ every other broker
 
-A *share* holds a broker's replica sizes and rates, its disk usage and the lags of the groups that it coordinates. A
-broker that does not respond in time is flagged in the overview, and the totals that depend on it are null. The overview is
-built on demand and cached for at least a second, regardless of how many pages are open.
+`Overview.build` takes these steps:
 
-Brokers do not watch Topics or Rebalances, so their conditions and plans are listed every `CONDITIONS_S`, or less often
-if listing is slow. `/v1/topics/NAME` serves the details of one topic, with the offsets that its leaders report at
-`/v1/partitions`.
+1. It collects its own share, and fetches the shares of all other running brokers concurrently.
+2. It lists the Topic and Rebalance objects, because brokers do not watch them. The result is reused for `CONDITIONS_S`,
+   or for longer if listing is slow.
+3. It walks through all partitions to collect the `_Layout`, unless the view is unchanged since the last build.
+4. It adds up the shares for each topic, and encodes the result in a thread.
+
+A broker that does not respond in time is flagged in the overview. The totals that depend on that broker are null,
+because a partial sum would look like a correct, smaller value.
+
+`monitoring.http` calls this module on demand and caches the overview for at least a second, however many pages are open.
+It also serves two detail views from here, both of which query the partitions' leaders: `Overview.topic` and
+`Overview.deliveries`.
 """
 
 from __future__ import annotations
@@ -60,25 +71,32 @@ logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 CONDITIONS_S: Final = 5.0
+"""The shortest interval between two listings of the Topics (for their conditions) and the Rebalances."""
 _INTERVAL_PER_LIST_TIME: Final = 100
-"""Objects are listed again after this multiple of the time that the last list took, if that exceeds `CONDITIONS_S`."""
+"""A slow listing lengthens that interval by this factor. After a listing of 0.2 s, the next one is due in 20 s."""
 REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for fetching another broker's share."""
 UNRESPONSIVE_TIMEOUT_S: Final = 0.5
 """Shorter timeout for a broker that failed to respond last time, so that it cannot stall the page during a failover."""
 TTL_PER_BUILD_TIME: Final = 10
-"""An overview is cached for this multiple of the time that it took to build."""
+"""An overview is cached for this multiple of its build time, so a broker spends at most about a tenth of its time on
+it."""
 MAX_SHARE_BYTES: Final = 16 << 20
+"""The largest response that is accepted from another broker. A larger one is treated like no response."""
 MAX_LAGS: Final = 500
 """Maximum number of (group, topic) pairs per share and on the page. The largest lags are kept."""
 MAX_MOVES: Final = 100
+"""Maximum number of partition reassignments on the page. Further ones are only counted."""
 MAX_CONDITIONS: Final = 100
+"""Maximum number of problems of the Cluster and its Topics on the page. Further ones are only counted."""
 MAX_REBALANCES: Final = 10
 """Maximum number of Rebalances on the page, newest first."""
 MAX_PARTITIONS: Final = 1_000
 """Maximum number of partitions in a topic's details."""
-_SLICE = 100  # partitions per step of the event loop, which may have to be parsed
+_PARTITIONS_PER_STEP = 100
+"""How many partitions are read from the view before other tasks may run. Reading a state may involve parsing it."""
 _PIECE_BYTES = 1 << 16
+"""Another broker's response is read in pieces of this size, so that `MAX_SHARE_BYTES` is checked as it arrives."""
 # Field of a partition in `/v1/topics/NAME` -> field in `/v1/partitions`.
 _OFFSET_FIELDS: Final = {
     "start": "logStartOffset",
@@ -95,11 +113,14 @@ _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 
 
 class Encoded(NamedTuple):
-    """An overview as JSON. `tag` is its ETag."""
+    """A finished overview, ready to be sent to any number of pages."""
 
     plain: bytes
+    """The JSON body."""
     compressed: bytes
+    """The same body, compressed with gzip."""
     tag: str
+    """The ETag, which consists of the id of the broker that built the overview and the time of the build."""
 
 
 class TopicShare(NamedTuple):
@@ -108,8 +129,11 @@ class TopicShare(NamedTuple):
     volume_bytes: float = 0
     bucket_bytes: float = 0
     unprotected_bytes: float = 0
+    """The size of the records that have not been uploaded to the bucket yet."""
     received: float = 0
+    """Bytes per second from producers."""
     sent: float = 0
+    """Bytes per second to consumers."""
 
 
 @dataclass(slots=True)
@@ -120,13 +144,16 @@ class Share:
     """Size and free bytes of its volume, -1 for unknown."""
     topics: dict[str, TopicShare] = field(default_factory=dict)
     lags: list[GroupLag] = field(default_factory=list)
+    """The largest lags of the groups that the broker coordinates."""
     lags_left_out: int = 0
     """The number of pairs of group and topic that `lags` omits."""
     not_loaded: frozenset[str] = frozenset()
-    """The topics of which it leads a partition whose manifest is not loaded, so that its bucket sizes are incomplete."""
+    """The topics whose bucket sizes are incomplete. The broker leads a partition of such a topic, but has not yet loaded
+    the partition's manifest, which lists its objects in the bucket."""
     share_losses: list[tuple[str, str, int]] = field(default_factory=list)
-    """See `Lags.share_losses`."""
+    """Rows of (share group, topic, number of records that were deleted before the group received them)."""
     share_failures: list[ShareFailure] = field(default_factory=list)
+    """The records that share groups have dropped or sent to a dead-letter topic, in this broker's partitions."""
 
     def to_json(self) -> bytes:
         """Return the body of `/v1/share`."""
@@ -166,9 +193,13 @@ class Share:
 
 @dataclass(slots=True)
 class _Layout:
-    """The partition layout at one version of the cluster view."""
+    """Where the partitions are, and which of them are being reassigned.
+
+    Collecting this means visiting every partition of the cluster, so the result is reused until the view changes.
+    """
 
     version: int = -1
+    """The version of the view at which the collection began, or -1 before the first collection."""
     topics: list[dict[str, Any]] = field(default_factory=list)
     """For each topic its name, the leader of each partition, and the under-replicated partitions (`short`)."""
     hosts: dict[str, set[int]] = field(default_factory=dict)
@@ -227,14 +258,22 @@ def _parse_lag(
     skipped: Any = None,
     *_newer: Any,
 ) -> GroupLag:
-    """Parse a row of a share. Older brokers count no losses, and the oldest have only classic groups."""
+    """Parse one row of the lags in a share, whose columns are passed as arguments.
+
+    During an upgrade, the row may come from another version. The defaults fill in the columns that older brokers do not
+    send, and `_newer` swallows the columns that later versions add.
+    """
     lost = None if lost is None else int(lost)
     skipped = None if skipped is None else int(skipped)
     return GroupLag(str(group), str(topic), int(lag), str(group_type), lost, skipped)
 
 
 def _group_rows(lags: Iterable[GroupLag], shares: Iterable[Share]) -> list[dict[str, Any]]:
-    """Return the overview's `groups`. If a share group has failed records, its row has their sums over the brokers."""
+    """Return the overview's `groups`, with one row per group and topic.
+
+    The lag comes from the group's coordinator, but the failed records of a share group are counted by the leader of each
+    partition. Those counts are therefore added up over the shares of all brokers.
+    """
     rows: dict[tuple[str, str], dict[str, Any]] = {}
     for lag in lags:
         rows[lag.group, lag.topic] = {
@@ -265,9 +304,13 @@ class Overview:
         slices: Callable[[Iterable[Partition]], Any],
         report: Callable[[str], Awaitable[list[dict[str, Any]]]],
     ) -> None:
-        """`slices` divides partitions into groups, and yields to the event loop between them.
+        """Take the data sources that the HTTP server also uses for its other endpoints.
 
-        `lags` returns the lags of this broker's groups, and `report` its rows of `/v1/partitions` for a topic.
+        - `sampler` provides the byte rates of the local replicas.
+        - `lags` returns the lags of the groups that this broker coordinates.
+        - `slices` is an asynchronous generator that yields partitions a few at a time, and lets other tasks run in
+          between.
+        - `report` takes a topic name and returns this broker's rows of `/v1/partitions` for that topic.
         """
         self._broker = broker
         self._report = report
@@ -275,13 +318,15 @@ class Overview:
         self._lags = lags
         self._slices = slices
         self._session: aiohttp.ClientSession | None = None
+        # The brokers whose last request failed. Requests to them use `UNRESPONSIVE_TIMEOUT_S`.
         self._unresponsive: set[int] = set()
         self.min_ttl_s = 0.0
         """How long to cache the last overview, based on its build time without the wait for other brokers."""
         self._layout = _Layout()
+        # The results of the last successful listings, and the monotonic time at which the next listing is due.
         self._conditions: list[dict[str, str]] = []
         self._rebalances: list[Rebalance] = []
-        self._conditions_until = float("-inf")
+        self._next_list_at = float("-inf")
 
     async def close(self) -> None:
         """Close the connections to other brokers."""
@@ -289,7 +334,7 @@ class Overview:
             await self._session.close()
 
     async def share(self) -> Share:
-        """Return this broker's share."""
+        """Return this broker's share, for its own overview or for another broker that requests `/v1/share`."""
         broker = self._broker
         lags = await self._lags()
         sums: dict[str, _TopicSums] = defaultdict(_TopicSums)
@@ -304,7 +349,7 @@ class Overview:
                 topic_sums.sent += rates.bytes_out
                 stats = broker.tiering.stats(partition) if broker.tiering is not None else None
                 if stats is None:
-                    continue
+                    continue  # only the leader of a tiered partition has sizes in the bucket
                 is_manifest_loaded = stats.remote_end >= 0
                 if is_manifest_loaded:
                     topic_sums.bucket_bytes += stats.remote_bytes
@@ -323,7 +368,7 @@ class Overview:
         )
 
     async def build(self) -> Encoded:
-        """Return a new overview."""
+        """Return a new overview, and set `min_ttl_s` to the time for which the caller should cache it."""
         broker = self._broker
         leases = [lease for lease in broker.view.leases.values() if lease.held]
         own_id = broker.config.broker_id
@@ -337,12 +382,12 @@ class Overview:
         for lease, share in zip(others, responses, strict=True):
             if share is not None:
                 shares[lease.broker_id] = share
-        await self._refresh_objects()
+        await self._refresh_conditions_and_rebalances()
         if self._layout.version != broker.view.version:
-            self._layout = await self._lay_out()
+            self._layout = await self._collect_layout()
         # Use a thread, because encoding thousands of topics would block the event loop.
         encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout, shares)
-        # The build time excludes the wait for other brokers.
+        # Count the time before and after the wait for other brokers. The wait itself costs this broker no CPU time.
         build_s = broker.clock.monotonic() - received_at + sent_at - began
         self.min_ttl_s = TTL_PER_BUILD_TIME * build_s
         return encoded
@@ -351,9 +396,11 @@ class Overview:
         return await self._fetch(lease, "/v1/share", Share.from_json)
 
     async def _fetch(self, lease: BrokerLease, path: str, parse: Callable[[bytearray], _T]) -> _T | None:
-        """Fetch and parse a response of another broker, or return None on failure.
+        """Request `path` from the broker that holds `lease`, and return the parsed response, or None on any failure.
 
-        The address comes from its Lease, which brokers already trust for replication.
+        The outcome also updates `_unresponsive`, which selects the timeout of the next request to that broker. `parse`
+        runs in a thread and raises ValueError for an invalid body. The address comes from the Lease, which brokers
+        already trust for replication.
         """
         endpoint = http_endpoint(lease, self._internal_listener())
         if endpoint is None:
@@ -382,13 +429,18 @@ class Overview:
         return parsed
 
     def _internal_listener(self) -> str:
+        """Return the name of the inter-broker listener, or an empty string if there is none."""
         for listener in self._broker.config.resolve_listeners():
             if listener.internal:
                 return listener.name
         return ""
 
     async def topic(self, name: str) -> bytes | None:
-        """Return the details of a topic as JSON, or None if it does not exist."""
+        """Return the body of `/v1/topics/NAME`, or None if the topic does not exist.
+
+        Replicas and leaders come from the view, and offsets and sizes from each partition's leader. If a leader does not
+        respond, its partitions are listed without those fields.
+        """
         topic_view = self._broker.view.topic_by_name(name)
         if topic_view is None:
             return None
@@ -415,7 +467,7 @@ class Overview:
     async def _leader_offsets(self, broker_id: int, topic: str) -> dict[int, dict[str, int]]:
         """Return the offsets of the partitions that a broker leads, or nothing if the broker does not respond."""
         if broker_id == self._broker.config.broker_id:
-            return _offsets(await self._report(topic))
+            return _offsets_of_led_partitions(await self._report(topic))
         lease = self._broker.view.leases.get(broker_id)
         if lease is None:
             return {}
@@ -423,9 +475,11 @@ class Overview:
         return offsets if offsets is not None else {}
 
     async def deliveries(self, group: str, topic: str, *, local: bool) -> bytes:
-        """Return a share group's records in flight and dropped records in a topic, as JSON.
+        """Return the body of `/v1/deliveries`: a share group's records in flight and dropped records in a topic.
 
-        Only a partition's leader knows them. `local` omits the partitions that other brokers lead.
+        Only a partition's leader knows these records, so this broker forwards the request to the other leaders and
+        combines their rows with its own. A forwarded request has `local` set, which stops the receiver from forwarding
+        it again.
         """
         broker = self._broker
         topic_view = broker.view.topic_by_name(topic)
@@ -455,13 +509,13 @@ class Overview:
                     rows.append({"partition": partition.index, "inFlight": in_flight, "dropped": dropped})
         return rows
 
-    async def _refresh_objects(self) -> None:
-        """Refresh the Topics' conditions and the active Rebalances, if that is due."""
+    async def _refresh_conditions_and_rebalances(self) -> None:
+        """List the Topics and the Rebalances if that is due. If a listing fails, its previous result stays in use."""
         clock = self._broker.clock
         began = clock.monotonic()
-        if began < self._conditions_until:
+        if began < self._next_list_at:
             return
-        self._conditions_until = began + CONDITIONS_S
+        self._next_list_at = began + CONDITIONS_S
         topics = await self._list(TOPIC)
         rebalances = await self._list(REBALANCE)
         if topics is not None:
@@ -473,7 +527,7 @@ class Overview:
         if rebalances is not None:
             self._rebalances = list(_active_rebalances(rebalances))
         ended = clock.monotonic()
-        self._conditions_until = ended + max(CONDITIONS_S, _INTERVAL_PER_LIST_TIME * (ended - began))
+        self._next_list_at = ended + max(CONDITIONS_S, _INTERVAL_PER_LIST_TIME * (ended - began))
 
     async def _list(self, kind: str) -> list[Object] | None:
         """List this cluster's objects of a kind, or return None if the store is unavailable."""
@@ -485,11 +539,11 @@ class Overview:
         cluster = self._broker.config.cluster_name
         return [obj for obj in objects if _cluster_name_of(obj) == cluster]
 
-    async def _lay_out(self) -> _Layout:
-        """Collect leaders, replica counts, under-replicated partitions and reassignments from the view, in slices."""
+    async def _collect_layout(self) -> _Layout:
+        """Visit every partition in the view and return the layout. Other tasks run in between, as there may be many."""
         view = self._broker.view
         layout = _Layout(view.version)
-        pacer = Pacer(_SLICE)
+        pacer = Pacer(_PARTITIONS_PER_STEP)
         for name, topic in sorted(view.topics.items()):
             leaders, under_replicated = [], []
             hosts = layout.hosts[name] = set()
@@ -498,6 +552,7 @@ class Overview:
                 layout.leads[state.leader] += 1
                 layout.replicas.update(state.replicas)
                 hosts.update(state.replicas)
+                # A replica that a reassignment is still adding is not expected to be in sync yet.
                 if len(state.isr) < len(state.replicas) - len(state.adding):
                     under_replicated.append(index)
                 if transitions.is_reassigning(state):
@@ -509,6 +564,10 @@ class Overview:
         return layout
 
     def _body(self, shares: Mapping[int, Share]) -> dict[str, Any]:
+        """Return all fields of the overview except `topics`, which `_encode` adds in a thread.
+
+        `shares` has an entry for each broker that has responded, by broker id.
+        """
         broker, layout = self._broker, self._layout
         status = broker.view.cluster.status if broker.view.cluster is not None else {}
         conditions = [*problems(f"Cluster {broker.config.cluster_name}", status), *self._conditions]
@@ -545,6 +604,7 @@ class Overview:
                 completed += 1  # the partition no longer exists
             elif state.replicas == move.after and not transitions.is_reassigning(state):
                 completed += 1
+        # These fields are copied from the Rebalance's status, if it has them.
         status_fields = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
         return {
             "name": rebalance.name,
@@ -556,16 +616,18 @@ class Overview:
         }
 
     def _current_lags(self, shares: Mapping[int, Share]) -> list[GroupLag]:
-        """Return the lags without duplicates.
+        """Merge the lags of all shares into one entry per group and topic.
 
-        For a few seconds after a failover, the former coordinator reports them too.
+        For a few seconds after a failover, both the former and the new coordinator report a group. The report of the
+        broker that the view names as the coordinator then wins.
         """
         lags: dict[tuple[str, str], GroupLag] = {}
         for broker_id, share in shares.items():
             for row in share.lags:
                 if (row.group, row.topic) not in lags or self._coordinates(broker_id, row.group):
                     lags[row.group, row.topic] = row
-        # The partitions' leaders report a part of each share group's loss.
+        # A share group's lost records are counted partly by its coordinator and partly by the leaders of its
+        # partitions, so add the leaders' counts to the coordinator's.
         for share in shares.values():
             for group, topic, count in share.share_losses:
                 lag = lags.get((group, topic))
@@ -574,6 +636,7 @@ class Overview:
         return list(lags.values())
 
     def _coordinates(self, broker_id: int, group: str) -> bool:
+        """Return whether a broker is the group's coordinator, which is the leader of the group's offsets partition."""
         try:
             index = self._broker.groups.partition_of(group)
         except KafkaError:
@@ -582,6 +645,7 @@ class Overview:
         return state is not None and state.leader == broker_id
 
     def _broker_row(self, lease: BrokerLease, share: Share | None) -> dict[str, Any]:
+        """Return a broker's entry in the overview. `share` is None if the broker is stopped or did not respond."""
         state = lease.state.value if lease.held else "stopped"
         # The address of the inter-broker listener is omitted, unless it is the broker's only one.
         internal = self._internal_listener() if len(lease.listeners) > 1 else ""
@@ -626,7 +690,7 @@ def _address(endpoint: Endpoint) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _offsets(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
+def _offsets_of_led_partitions(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
     """Select the offsets and sizes from the leaders' rows of `/v1/partitions`, by partition."""
     offsets: dict[int, dict[str, int]] = {}
     for row in rows:
@@ -652,7 +716,7 @@ def _parse_deliveries(body: bytearray) -> list[dict[str, Any]]:
 
 def _parse_offsets(body: bytearray) -> dict[int, dict[str, int]]:
     try:
-        return _offsets(orjson.loads(body)["partitions"])
+        return _offsets_of_led_partitions(orjson.loads(body)["partitions"])
     except (TypeError, KeyError, AttributeError) as error:
         raise ValueError(f"not a partition report: {error!r}") from error
 
@@ -672,7 +736,11 @@ def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:
 
 
 def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
-    """Yield each distinct problem in an object's status, with advice."""
+    """Yield the page's rows for the problems in the status of a Cluster or Topic. `name` labels the object.
+
+    A status reports problems in two places: in its `problems` list, where each entry has its own advice, and in its
+    Kubernetes conditions. The entries come first, followed by the failing conditions that add something new.
+    """
     entries = status.get("problems") or ()
     for entry in entries:
         yield {
@@ -681,7 +749,7 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
             "message": entry["message"],
             "step": entry["nextStep"],
         }
-    # Conditions repeat these entries.
+    # A condition whose message starts with the message of an entry reports the same problem again.
     repeated = tuple(entry["message"] for entry in entries)
     conditions: list[Object] = [
         condition
@@ -710,6 +778,7 @@ def _failing_conditions(conditions: list[Object]) -> list[Object]:
         kind = condition.get("type")
         if kind in _SUMMARIES:
             continue
+        # A condition in `POSITIVE` names a healthy state, so it fails when it is false. Any other one names a problem.
         failing_status = "False" if kind in POSITIVE else "True"
         if condition.get("status") == failing_status and condition.get("reason") not in not_ready_reasons:
             failing.append(condition)
@@ -719,7 +788,11 @@ def _failing_conditions(conditions: list[Object]) -> list[Object]:
 def topic_totals(
     name: str, leaders: Iterable[int], hosts: Iterable[int], shares: Mapping[int, Share]
 ) -> dict[str, float | None]:
-    """Return a topic's sizes and rates. A total is None unless all brokers that contribute to it have reported."""
+    """Return a topic's sizes and rates. A total is None unless all brokers that contribute to it have reported.
+
+    `leaders` has the leader of each partition, and `hosts` the brokers that have any replica. Every replica uses space
+    on a volume, so that total needs all hosts. The other totals need the leaders.
+    """
     topic_shares = [share.topics[name] for share in shares.values() if name in share.topics]
     unreported_leaders = set(leaders).difference(shares)
     # An offline partition has no traffic, so it leaves the rates complete. Its size in the bucket is unknown.

@@ -1,7 +1,16 @@
-"""The JSON bodies of the broker's HTTP API.
+"""Builds the JSON bodies in which a broker reports on its partitions and its storage. `monitoring.http` serves them.
 
-`/v1/partitions` reports each partition with its rates, `/v1/tiers` the size of each topic on volumes and in the bucket,
-and `/v1/storage` the disk usage. This module does no I/O, and times are arguments.
+    endpoint          built by           content
+    /v1/partitions    `report`           the role, offsets, size and byte rates of each local replica
+    /v1/tiers         `TierReport`       the size of each topic, over the partitions that this broker leads
+    /v1/storage       `storage_report`   the usage of the volume, and whether producers are throttled
+
+A broker stores its logs on its *volume*. The leader of a *tiered* partition also uploads the log to the *bucket* (object
+storage), where a *manifest* lists the uploaded objects. A new leader must load the manifest before it knows the sizes
+and offsets in the bucket. Records that are not uploaded yet are called *unprotected*, because only the volumes have
+them.
+
+This module does no I/O and reads no clock. The caller passes the time.
 """
 
 from __future__ import annotations
@@ -23,6 +32,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering, TierProblem, TierStats
 
 _UNKNOWN = -1
+"""The reported value of an offset or a lag that is not known."""
 _PROBLEMS_KEY = "troubles"
 """The JSON key of a list of problems. Operators of earlier versions read it under this name."""
 MAX_TOPIC_PROBLEMS = 5
@@ -54,14 +64,16 @@ def _counts(partition: Partition) -> _Counts:
     return partition.bytes_in, partition.bytes_out, partition.replicated_in, partition.replicated_out
 
 
-_SAMPLE_PAUSE_S = 0.002
-"""Minimum interval between samples, per partition."""
+_SAMPLE_INTERVAL_PER_PARTITION_S = 0.002
+"""A sample visits every partition, so a broker with many partitions samples less often. With 10,000, it waits 20 s."""
 
 
 class RateSampler:
-    """Bytes per second of each partition, over the last one to two sampling intervals.
+    """Derives byte rates from the partitions' byte counters, which only ever rise.
 
-    Call `sample` at a fixed interval. Memory use is proportional to the number of partitions.
+    The caller calls `sample` at a fixed interval, and the sampler keeps the last two samples. A rate is the increase of
+    a counter since the older sample, divided by the time since then. The newer sample may have been taken a moment ago,
+    which would give an erratic rate. A rate is thus an average over one to two intervals.
     """
 
     def __init__(self) -> None:
@@ -71,7 +83,7 @@ class RateSampler:
     def sample(self, partitions: Iterable[Partition], now: float) -> None:
         """Record the counters, unless the last sample is too recent for this many partitions. `now` is monotonic."""
         if self._newer is not None:
-            min_interval_s = len(self._newer.counts) * _SAMPLE_PAUSE_S
+            min_interval_s = len(self._newer.counts) * _SAMPLE_INTERVAL_PER_PARTITION_S
             if now - self._newer.taken_at < min_interval_s:
                 return
         counts = {partition: _counts(partition) for partition in partitions}
@@ -119,12 +131,17 @@ def report(
     tiering: Tiering | None = None,
     copying: Copying | None = None,
 ) -> list[dict[str, Any]]:
-    """Return one JSON object per partition, sorted by topic and index.
+    """Return the rows of `/v1/partitions`: one JSON object per local replica, sorted by topic and index.
 
-    End offsets are exclusive, sizes are in bytes, and lags are in offsets or -1 if unknown. A follower's `lag` is relative
-    to the leader's high watermark, and the lags in `followers` are relative to the leader's log end. `role` is leader,
-    follower, offline (no leader) or failed (`problem` gives the reason). Only a leader reports the ISR, the followers,
-    `recovering` (design section 3.3) and `tier`. `copyLimitBytesPerSecond` is present while a replica is catching up.
+    End offsets are exclusive, sizes are in bytes, and lags are in offsets or -1 if unknown. The `role` decides which
+    further fields a row has:
+
+        leader     the ISR and `followers`, whose lags are relative to the leader's log end; `tier` if it is tiered
+        follower   `lag`, which is relative to the leader's high watermark
+        offline    none, because the partition has no leader
+        failed     `problem`, which says why the log has failed
+
+    `copyLimitBytesPerSecond` is present while a replica is catching up. It needs `copying`, and `tier` needs `tiering`.
     """
     rows = []
     for partition in sorted(partitions, key=lambda replica: (replica.topic, replica.index)):
@@ -163,6 +180,11 @@ def report(
 
 
 def _leader_fields(partition: Partition) -> dict[str, Any]:
+    """Return the fields that only a leader reports.
+
+    `recovering` means that the election may have lost records, or that only the bucket has records. The flag stays set
+    until the replicas agree with the bucket again (design section 3.3).
+    """
     assert partition.leadership is not None
     state = partition.leadership.state
     return {
@@ -218,9 +240,10 @@ def _role(partition: Partition) -> str:
 
 @dataclass(slots=True)
 class TopicTier:
-    """Totals over a topic's led partitions: the bytes in the bucket, and the size and age of the data not yet uploaded.
+    """The totals of one tiered topic, over the partitions that this broker leads.
 
-    The sizes exclude the `not_loaded` partitions, whose manifests are not loaded yet. The age includes them.
+    A partition whose manifest is not loaded yet has no known sizes. It counts in `not_loaded` instead of `partitions`,
+    and is missing from all byte totals. It still contributes to the age and to the problems.
     """
 
     partitions: int = 0
@@ -232,18 +255,22 @@ class TopicTier:
     object_bytes: int = 0
     """The size of the objects in the bucket, including indexes."""
     unprotected_bytes: int = 0
+    """The size of the records that are not uploaded yet."""
     unprotected_age_s: float = 0.0
+    """The age of the oldest of those records."""
     should_copy: bool = True
     """False if uploads are switched off for any partition."""
     not_loaded: int = 0
+    """The partitions whose manifests are not loaded yet."""
     stuck: int = 0
     """The partitions whose tiering has stopped until an administrator intervenes."""
     lost: int = 0
-    """The other partitions with problems, which are objects that are missing from the bucket."""
+    """The partitions that are not stuck, but have objects that are missing from the bucket."""
     problems: list[TierProblem] = field(default_factory=list)
+    """The first `MAX_TOPIC_PROBLEMS` problems of the partitions."""
 
     def add(self, stats: TierStats) -> None:
-        """Count a partition."""
+        """Add one partition to the totals."""
         if stats.phase == ArchiverPhase.STUCK.value:
             self.stuck += 1
         elif stats.problems:
@@ -251,12 +278,16 @@ class TopicTier:
         self.problems += stats.problems[: MAX_TOPIC_PROBLEMS - len(self.problems)]
         self.unprotected_age_s = max(self.unprotected_age_s, stats.unprotected_age_ms / 1000)
         self.should_copy &= stats.should_copy
-        if stats.remote_end < 0:
+        is_manifest_loaded = stats.remote_end >= 0
+        if not is_manifest_loaded:
             self.not_loaded += 1
             return
         self.partitions += 1
-        in_both_tiers = stats.remote_bytes + stats.unprotected_bytes
-        self.size_bytes += in_both_tiers if stats.compacted_bytes is None else stats.compacted_bytes
+        if stats.compacted_bytes is None:
+            self.size_bytes += stats.remote_bytes + stats.unprotected_bytes
+        else:
+            # A compacted log that is complete on the volume has a known size, whatever the bucket holds.
+            self.size_bytes += stats.compacted_bytes
         self.remote_bytes += stats.remote_bytes
         self.object_bytes += stats.object_bytes
         self.unprotected_bytes += stats.unprotected_bytes
@@ -277,9 +308,11 @@ class TopicTier:
 
 
 class TierReport:
-    """The body of `/v1/tiers`: the size of the led partitions by topic. `untiered` lists topics that are not tiered.
+    """Collects the body of `/v1/tiers`. Call `add` with the partitions, in any number of portions, and then `body`.
 
-    The operator sums these reports across brokers. They include topic ids because a name may have been reused meanwhile.
+    The body lists tiered topics under `topics` and all others under `untiered`. Only leaders count, so the operator can
+    add up the reports of all brokers without counting a partition twice. Each row has the topic's id, because a topic
+    may be deleted and its name reused before the operator reads the report.
     """
 
     def __init__(
@@ -290,9 +323,12 @@ class TierReport:
         hanging: Iterable[HangingTransaction] = (),
         copy_room_bytes: int | None = None,
     ) -> None:
-        """`room_bytes` is how much the volume can accept before producers are throttled, if known.
+        """Start an empty report. A size that is None is unknown, and is omitted from the body.
 
-        `copy_room_bytes` is how much it admits of new replicas, for which it would delete uploaded segments.
+        - `room_bytes` is how much more the volume can accept before producers are throttled.
+        - `hanging` has the hanging transactions, which are listed among the problems of their topics.
+        - `copy_room_bytes` is how much the volume can accept for new replicas. This includes the space that the broker
+          would free by deleting segments that are already uploaded.
         """
         self._copy_room_bytes = copy_room_bytes
         self._hanging: dict[_TopicKey, list[dict[str, Any]]] = {}
@@ -313,7 +349,7 @@ class TierReport:
         self._untiered: dict[_TopicKey, tuple[int, int]] = {}
 
     def add(self, partitions: Iterable[Partition]) -> None:
-        """Add the partitions that this broker leads."""
+        """Add partitions to the totals of their topics. Those that this broker does not lead are skipped."""
         for partition in partitions:
             if not partition.is_leader:
                 continue

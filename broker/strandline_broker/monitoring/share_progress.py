@@ -1,7 +1,13 @@
-"""Reads the progress of the share groups that this broker coordinates, for their lag.
+"""Finds out how far the share groups that this broker coordinates have read, so that `group_lag` can compute their lag.
 
-The group coordinator knows only a group's partitions. Their start offsets are in the share coordinators, which may be other
-brokers. If a share coordinator does not respond, its previous response is used.
+A share group (KIP-932) has no committed offsets. Its position in a partition is a *start offset*, below which all
+records are finished. The pair of a group and a partition is called a *share partition*. The group coordinator knows
+which share partitions exist, but their state is stored by share coordinators, which may be other brokers. A share
+coordinator returns a *summary* of that state: the start offset, and the number of finished records after it.
+
+Reading every summary each time could take too long, so `ShareProgress` keeps the last summary of each share partition
+and updates them in rotation. The caller calls `refresh`, which reads as many as its limits allow, and then `by_topic`.
+If a summary was not due or its read failed, the previous one is used, so a lag may be slightly out of date.
 """
 
 from __future__ import annotations
@@ -23,22 +29,22 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MAX_SUMMARIES: Final = 10_000
-"""Share partitions that are read in one round. Those that were read longest ago come first."""
+"""The most summaries that one call of `refresh` reads. Later calls continue with the others."""
 _MAX_CONCURRENT_READS: Final = 500
-"""Reads in flight. They share connections with the writes of acknowledgements, which must not wait long."""
+"""The most reads in flight. Acknowledgements are written over the same connections, and must not queue behind many
+reads."""
 
 
 class Progress(NamedTuple):
-    """A group's offsets in a topic, by partition: committed offsets, or the start offsets of a share group.
-
-    `completed` holds the number of acknowledged and archived offsets after each start offset.
-    """
+    """A group's position in one topic. This describes consumer groups as well as share groups."""
 
     group: str
     group_type: str
     topic: str
     offsets: Mapping[int, int]
+    """By partition, the committed offset of a consumer group or the start offset of a share group."""
     completed: Mapping[int, int]
+    """By partition, how many records after the start offset are already acknowledged or archived, and so are no lag."""
 
 
 class ShareProgress:
@@ -46,16 +52,16 @@ class ShareProgress:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._keys: dict[tuple[str, str], list[SharePartitionKey]] = {}  # by group and topic name
-        # None means that the partition has no state.
+        self._partitions_by_group_topic: dict[tuple[str, str], list[SharePartitionKey]] = {}
+        # A missing key has never been read. None means that the share coordinator has no state for the partition.
         self._summaries: dict[SharePartitionKey, ShareSummary | None] = {}
-        # An ordered set, with the least recently requested partition first.
-        self._queue: dict[SharePartitionKey, None] = {}
+        # All share partitions, in the order in which they will be read. The dict serves as an ordered set.
+        self._rotation: dict[SharePartitionKey, None] = {}
 
     async def refresh(self, timeout_s: float) -> None:
-        """Read the summaries that are due, as far as the share coordinators respond in time."""
-        await self._find_partitions()
-        due = list(islice(self._queue, MAX_SUMMARIES))
+        """Read the next summaries in the rotation. After `timeout_s`, stop reading and keep what has arrived."""
+        await self._update_partition_list()
+        due = list(islice(self._rotation, MAX_SUMMARIES))
         try:
             async with asyncio.timeout(timeout_s):
                 for start in range(0, len(due), _MAX_CONCURRENT_READS):
@@ -63,10 +69,16 @@ class ShareProgress:
         except TimeoutError:
             logger.debug("reading the start offsets of share groups timed out")
 
-    async def _find_partitions(self) -> None:
-        """List the share partitions, and forget those that no longer exist. New ones go to the front of the queue."""
+    async def _update_partition_list(self) -> None:
+        """Bring the list of share partitions up to date with the groups that this broker coordinates now.
+
+        Partitions that no longer exist are forgotten. New ones are read first, because they have no summary to fall back
+        on.
+        """
         keys: dict[tuple[str, str], list[SharePartitionKey]] = defaultdict(list)
         current: dict[SharePartitionKey, None] = {}
+        # A slot is a partition of the offsets topic that this broker leads, and its machine holds that partition's
+        # groups. The slots are copied because they may change while other tasks run.
         for slot in list(self._broker.groups.active_slots()):
             shard = slot.machine
             for group in shard.share_group_ids():
@@ -75,28 +87,30 @@ class ShareProgress:
                     keys[group, topic].append(key)
                     current[key] = None
                 await asyncio.sleep(0)
-        self._keys = keys
-        for key in self._queue.keys() - current.keys():
-            del self._queue[key]
+        self._partitions_by_group_topic = keys
+        for key in self._rotation.keys() - current.keys():
+            del self._rotation[key]
             self._summaries.pop(key, None)
-        new_keys = {key: None for key in current if key not in self._queue}
-        self._queue = new_keys | self._queue
+        new_keys = {key: None for key in current if key not in self._rotation}
+        self._rotation = new_keys | self._rotation
 
     async def _read(self, key: SharePartitionKey) -> None:
-        # Requeue before reading, so that a partition whose read fails does not starve the others.
-        del self._queue[key]
-        self._queue[key] = None
+        """Read one summary, and keep the previous one if that fails."""
+        # Move the partition to the end first. If its read always timed out, it would otherwise stay at the front forever.
+        del self._rotation[key]
+        self._rotation[key] = None
         try:
             self._summaries[key] = await self._broker.share_state.summarize(key)
         except KafkaError as error:
             logger.debug("cannot read the start offset of %r: %r", key, error)
 
     def by_topic(self) -> Iterator[Progress]:
-        """Yield each group's progress in each topic, unless a partition has not been read yet.
+        """Yield each share group's position in each of its topics.
 
-        A partition without a start offset is omitted, because no member has fetched from it.
+        A topic is skipped until all of its partitions have been read once, because a partial lag would be too small. A
+        partition without a start offset is omitted, because no member has fetched from it.
         """
-        for (group, topic), partitions in self._keys.items():
+        for (group, topic), partitions in self._partitions_by_group_topic.items():
             if any(key not in self._summaries for key in partitions):
                 continue
             offsets, completed = {}, {}
