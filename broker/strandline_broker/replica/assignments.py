@@ -1,12 +1,19 @@
-"""Tracks which partitions the persisted cluster state assigns to this broker.
+"""Tracks which partitions this broker must host, and tells the replica manager which of them have changed.
 
-A broker may have thousands of partitions, and most changes of the cluster state affect one topic. The assignments are
-therefore kept by topic name, and only the names that have changed are examined. One name can stand for several topics: a
-visible one, and *hidden* ones that are deleted but not yet purged.
+The source is the *view*, the broker's cached copy of the cluster state. A broker may have thousands of partitions, while
+most changes of the view affect one topic. The assignments are therefore kept by topic name, and only the names that have
+changed are examined.
 
-An update has two steps, because a cluster state must be on disk before it takes effect. `Assignments.find_changed` reads
-the view and changes nothing. After the replica manager has persisted the view, it passes each result to
-`Assignments.replace`.
+One name can stand for several topics. A deleted topic is not removed at once. It stays *hidden* from clients, so that
+the deletion can be undone, and its partitions are still replicated until it is *purged*. Meanwhile, a user may create a
+new, *visible* topic with the same name.
+
+A cluster state must be on the broker's disk before it takes effect, so the replica manager updates in three steps:
+
+1. `Assignments.find_changed` computes the new assignments from the view. It changes nothing.
+2. The manager writes the view to disk.
+3. `Assignments.replace` adopts each new assignment, and returns the partitions that the manager must close, open or give
+   a new role (leader or follower).
 """
 
 from __future__ import annotations
@@ -43,8 +50,10 @@ class Scope(NamedTuple):
     has_retired: bool
     """Whether the broker is leaving the cluster, and so serves no partitions at all."""
     serves_hidden: bool
+    """Whether the partitions of hidden topics are replicated. This requires format version 5 in the whole cluster."""
     protects_compacted: bool
-    """See `ReplicaManager.protects_compacted`."""
+    """The value of `ReplicaManager.protects_compacted`. This module never reads it. It is here so that a change of the
+    value changes the scope."""
 
 
 class TopicAssignment(NamedTuple):
@@ -55,18 +64,19 @@ class TopicAssignment(NamedTuple):
 
     def changed_since(self, former: TopicAssignment) -> Collection[PartitionId]:
         """Return the partitions that are new or have changed, or all of them if the topic's settings have changed."""
-        if _settings(former.topics) != _settings(self.topics):
+        if _topic_settings(former.topics) != _topic_settings(self.topics):
             return self.partitions
         changed = []
         for key, assigned in self.partitions.items():
             before = former.partitions.get(key)
-            # Equal states are nearly always the same object. Otherwise the partition is merely re-evaluated once more.
+            # Comparing by identity is cheap, and an unchanged state is nearly always the same object. If an equal copy is
+            # reported as changed, the manager merely chooses the same role again.
             if before is None or before.state is not assigned.state:
                 changed.append(key)
         return changed
 
     def has_same_topics(self, topics: tuple[TopicView, ...]) -> bool:
-        """Whether none of these topics has changed in the view."""
+        """Return whether `topics` are the very objects of this assignment, which means that none of them has changed."""
         return len(topics) == len(self.topics) and all(map(operator.is_, topics, self.topics))
 
 
@@ -74,12 +84,13 @@ class AssignmentChange(NamedTuple):
     """How the assignment of one topic name differs from the one that it has replaced."""
 
     removed: Collection[PartitionId]
+    """The partitions that this broker no longer hosts, and must close."""
     changed: Collection[PartitionId]
     """The partitions that are new, or whose roles must be chosen again."""
 
 
 class Assignments:
-    """The partitions that the persisted cluster state assigns to this broker."""
+    """The partitions that the persisted cluster state assigns to this broker, by (topic id, partition index)."""
 
     def __init__(self, broker_id: int, view: ClusterView, former_copies: FormerCopies) -> None:
         self._broker_id = broker_id
@@ -102,16 +113,19 @@ class Assignments:
         return len(self._by_key)
 
     def find_changed(self, scope: Scope, since_version: int | None) -> dict[str, TopicAssignment]:
-        """Return the newest assignments of the names that may have changed since a version of the view.
+        """Return the new assignment of each topic name that may have changed after version `since_version` of the view.
 
-        If `since_version` is None, all names are examined.
+        Pass None to examine all names, as is necessary for the first update and after a change of the scope. The result
+        has no effect until it is passed to `replace`.
         """
         return {name: self._find_assignment(name, scope) for name in self._changed_names(since_version)}
 
     def replace(self, name: str, assignment: TopicAssignment, *, reevaluate_all: bool) -> AssignmentChange:
-        """Adopt the persisted assignment of one name.
+        """Adopt an assignment from `find_changed` after the view has been persisted, and return what has changed.
 
-        With `reevaluate_all`, any difference from the former assignment marks all of the name's partitions as changed.
+        Normally, only the partitions whose states differ are reported as changed. With `reevaluate_all`, any difference
+        in this name reports all of its partitions. The manager uses that when the broker becomes a replica again of a
+        partition whose copy it had deleted.
         """
         former = self._by_name.pop(name, None)
         if assignment.partitions:
@@ -133,6 +147,8 @@ class Assignments:
         """Return each name that may have changed once. Their logs are opened in this order."""
         view = self._view
         changes = view.changed_since(since_version) if since_version is not None else None
+        # If the caller wants all names, or the view no longer remembers changes that old, list every name. That includes
+        # the names assigned so far, because their topics may have disappeared from the view.
         if changes is None:
             hidden_names = [topic.topic_name for topic in view.hidden_topics.values()]
             return dict.fromkeys((*view.topics, *self._by_name, *hidden_names))
@@ -140,6 +156,7 @@ class Assignments:
         names: list[str] = []
         for change in reversed(changes):  # the oldest change first
             names.extend(change.topics)
+        # A purge is recorded in the ClusterState object, so it need not appear as a change of the topic itself.
         if any(change.kind == CLUSTER_STATE for change in changes):
             names.extend(self._purged_names())
         return dict.fromkeys(names)
@@ -161,12 +178,15 @@ class Assignments:
             return TopicAssignment((), {})
         topics = self._served_topics(name, scope)
         former = self._by_name.get(name)
+        # Unchanged topics give the same result as before, unless the filter for deleted replicas below may apply.
         if former is not None and former.has_same_topics(topics) and not self._former_copies:
             return former
         partitions = {}
         for topic in topics:
             for index, state in topic.partitions_on(self._broker_id):
                 key = (topic.topic_id, index)
+                # If this broker has deleted its replica in a later leader epoch, the state is stale (for example,
+                # restored from a backup). Acting on it could make the broker a leader with an empty log.
                 if not self._former_copies.is_older(key, state):
                     partitions[key] = AssignedPartition(topic, index, state)
         return TopicAssignment(topics, partitions)
@@ -175,21 +195,26 @@ class Assignments:
         """Return the visible topic with this name, if there is one, and then the hidden ones."""
         visible = self._view.topic_by_name(name)
         hidden = self._view.hidden_named(name) if scope.serves_hidden else []
-        # The watch of PartitionSets may lag behind the ClusterState, so a purged topic can still be visible. A partition
-        # that stayed open while its log is deleted would look like a log that has failed and lost records.
+        # The ClusterState records a purge, but the topic's partitions are in PartitionSet objects, whose watch may lag
+        # behind. A purged topic can thus still look visible. It must not be served, because a partition that stayed open
+        # while its log is deleted would look like a log that has failed and lost records.
         if visible is None or visible.topic_id in self._view.purged_ids:
             return tuple(hidden)
         return (visible, *hidden)
 
 
 def assigned_log_key(topic: TopicView, index: int) -> TopicPartition:
-    """Return the key in the `LogManager` that a partition's log should have."""
+    """Return the key in the `LogManager` that a partition's log should have.
+
+    The key of a hidden topic's log includes the topic id, because other topics may have the same name.
+    """
     if topic.deleting:
         return hidden_log_key(topic.topic_name, index, topic.topic_id)
     return topic.topic_name, index
 
 
-def _settings(topics: Iterable[TopicView]) -> list[object]:
+def _topic_settings(topics: Iterable[TopicView]) -> list[object]:
     """Return a value that differs if anything but the partitions' states has changed in these topics."""
+    # A slice is one PartitionSet object. It holds a range of the topic's partitions and a copy of the topic's settings.
     slices = chain.from_iterable(topic.slices for topic in topics)
     return [(slice_.uid, slice_.topic_epoch, slice_.deleting, slice_.config) for slice_ in slices]
