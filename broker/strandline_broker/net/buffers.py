@@ -1,41 +1,40 @@
-"""Connection memory: buffers for incomplete requests and for unsent responses.
+"""Manages the memory in which connections hold requests that are not handled yet and responses that are not sent yet.
 
-A *frame* is a request with its length prefix. A *burst* is one recv and the handling of the frames that it completes.
+Thousands of connections must share a limited amount of memory, and copying or allocating for each request would be slow.
+`net.connection` solves both problems with the classes here. All of them run on the event loop's thread.
 
-**Requests.** Small requests are handled directly in the `ReceiveBuffer` that all connections share. A large request is
-received into a buffer from a `BufferPool`. These buffers have size classes and are cached, because the page faults of a
-fresh megabyte cost more than receiving the data.
+A *frame* is a request with its length prefix of 4 bytes. It is *small* up to 64 KiB, and *large* above that. A *burst*
+is one recv call and the handling of the frames that it completes.
 
-A pool's limit is split, so that no kind of request can starve another and waiting never deadlocks:
-
-- 7/8 is for large requests (`try_acquire`), granted in arrival order. Each request reserves its full size, so two partly
-  received requests never wait for each other. Requests of up to about 1 MiB, which are typical of producers, have their
-  own queue and a reserved quarter of this memory. A slow sender of a huge request therefore delays only other huge
-  requests. While a huge request waits, the smaller ones are restricted to their quarter.
-- 1/8 is for received bytes that cannot be handled yet (`charge`). When half of it is used (`short`), a connection with an
-  empty inbox reads only 1 KiB at first. A small, complete request then needs no memory, and a large one waits with little.
-  When all of it is used (`full`), such connections stop reading. The limit can be exceeded by one receive buffer.
-
-Clients, other brokers and unauthenticated connections have separate pools, so they cannot exhaust each other's memory.
-
-An `Inbox` tracks where the received bytes of one connection are:
+**Receiving.** All connections receive into one `ReceiveBuffer`, and complete frames are handled right there, without a
+copy. The next recv of any connection overwrites that buffer, so whatever is left after a burst must move elsewhere. Each
+connection has an `Inbox` that tracks where its bytes are:
 
     EMPTY   The next recv goes to the shared buffer. After the burst:
               no bytes are left                                         -> EMPTY
               unhandled frames or part of a small frame are left        -> KEPT
               a large frame has begun, and a buffer is granted          -> LARGE
-    KEPT    The bytes are in a private copy until the connection resumes. A partial frame is copied back to
-            the start of the shared buffer for the next recv.           -> EMPTY
+    KEPT    The bytes are in a private copy until the connection resumes. A partial frame is copied back to the
+            start of the shared buffer, so that one recv can return its rest and the frames after it.   -> EMPTY
     LARGE   recv writes into the frame's own buffer, up to the end of the frame, which is then handled. -> EMPTY
 
-Copying a partial small frame (at most 64 KiB) lets one recv also return the frames after it. Of a large frame, only the
-bytes that arrived with its length prefix are copied. To keep those few, the first recv is limited to 16 KiB if the previous
-frame was larger than 256 KiB. Smaller frames are worth copying, because frames that are handled together reach followers
-in one response. Frames are slices of `view` and are valid only during the burst.
+A frame is a slice of one of these buffers, so it is valid only during its burst.
 
-**Responses.** Each connection has a `SendQueue`, which coalesces buffers and sends file ranges with sendfile.
+**Limiting memory.** A `BufferPool` limits the memory of the states KEPT and LARGE. Clients, other brokers and
+unauthenticated connections have separate pools, so they cannot exhaust each other's memory. A pool's limit is divided,
+so that no kind of request can starve another:
 
-All code here runs on the event loop's thread.
+- 7/8 is for the buffers of large frames, which are granted in arrival order. A frame reserves its full size at once.
+  Otherwise, two half-received frames could each wait forever for the memory that the other holds.
+- A quarter of that is reserved for *typical* frames of up to about 1 MiB, which is what producers usually send. They
+  also have their own queue, so a slow sender of a *huge* frame delays only other huge frames.
+- 1/8 is for kept bytes, which are *charged* to the pool. These bytes have already been received, so the pool cannot
+  reject them. It slows the readers down instead. Once half of this part is used (`short`), a connection first reads only
+  1 KiB, so that little is left to keep. Once all of it is used (`full`), connections with an empty inbox stop reading.
+  The limit can be exceeded by one receive buffer.
+
+**Sending.** Each connection has a `SendQueue`. It combines many small responses into one system call, and sends records
+straight from the log's files with sendfile.
 """
 
 from __future__ import annotations
@@ -48,6 +47,7 @@ from collections.abc import Callable, Sequence
 from strandline_broker.seams.disk import Buffer, FileSlice
 from strandline_broker.seams.network import Stream
 
+# A piece of a response: bytes in memory, or a range of a log file that is read only when it is sent.
 Part = bytes | memoryview | FileSlice
 # A complete frame, length prefix included. The memory must stay unchanged until it is sent, so it must not be
 # a slice of a request frame.
@@ -58,23 +58,35 @@ SMALL_FRAME_BYTES = 64 * 1024
 _MAX_PARTS = 1000
 # Up to this size, reading a file range and sending it with its neighbours is cheaper than a separate sendfile.
 COPIED_SLICE_BYTES = 32 * 1024
+# No further part is added to a send call that has this many bytes. That limits how much is read from files at a time.
 _MAX_GATHERED_BYTES = 1024 * 1024
 
+# Pool buffers come in a few fixed sizes (size classes), so that a released buffer fits later frames. See `capacity_for`.
 _SMALLEST_CLASS = 256 * 1024
 _LARGEST_CLASS = 16 * 1024 * 1024
 _PAGE = mmap.PAGESIZE
 
 _FIRST_RECV_BYTES = 16 * 1024
+"""The size of the first recv when a large frame is expected. The bytes that arrive with the length prefix must be copied
+into the frame's own buffer, so they should be few."""
 _SHORT_RECV_BYTES = 1024
-_GATHERED_FRAME_BYTES = 256 * 1024
-"""After a frame up to this size, the next recv fills the shared buffer. Batching then saves more than copying costs."""
+"""The size of a recv while a pool is `short`. A small request still arrives whole, and a large one leaves little to
+keep."""
+_EXPECT_LARGE_ABOVE_BYTES = 256 * 1024
+"""After a frame above this size, the next recv is limited to `_FIRST_RECV_BYTES`. Smaller frames are worth copying,
+because frames that arrive in one recv are handled together and reach the followers in one response."""
 _TYPICAL_REQUEST_BYTES = 1024 * 1024 + 64 * 1024
 """The largest size class that uses the reserved memory and the queue for typical produce requests."""
 _EMPTY = memoryview(b"")
 
 
 def capacity_for(size: int) -> int:
-    """Return the size class: a power of two plus a sixteenth, so that 1 MiB of records with headers does not need 2 MiB."""
+    """Return the size of the buffer that a pool uses for a frame of `size` bytes.
+
+    The size classes are powers of two plus a sixteenth. The extra sixteenth leaves room for headers, so that a request
+    with 1 MiB of records does not need a buffer of 2 MiB. A frame above `_LARGEST_CLASS` gets just the pages that it
+    needs.
+    """
     if size > _LARGEST_CLASS:
         return -(-size // _PAGE) * _PAGE  # no size class; round up to whole pages
     capacity = _SMALLEST_CLASS
@@ -115,21 +127,24 @@ class MemoryRequest:
 
 
 class BufferPool:
-    """Provides buffers for large requests and accounts for the memory of waiting small ones.
+    """Limits the request memory of a set of connections, as the module's docstring describes.
 
-    A buffer is *typical* if it has at most `_TYPICAL_REQUEST_BYTES`, and *huge* otherwise.
+    For a large frame, a connection calls `try_acquire`, and `wait` if that returns None. For kept bytes, it calls
+    `charge` and later `refund`. Released buffers are cached, because the page faults of a fresh megabyte cost more than
+    receiving the data.
 
-    Grants are scheduled with `call_soon`, so they never run inside the call that released the memory.
+    When memory becomes free, waiters are served through `call_soon`. A waiter's callback thus never runs in the middle
+    of the work of the connection that released the memory.
     """
 
     __slots__ = (
         "_buffer_limit",
         "_buffers_in_use",
         "_cache_limit",
-        "_cached",
+        "_cached_bytes",
         "_call_soon",
         "_charge_limit",
-        "_charged",
+        "_charged_bytes",
         "_fewest_free",
         "_free",
         "_huge_in_use",
@@ -150,11 +165,14 @@ class BufferPool:
         *,
         small_bytes: int | None = None,
     ) -> None:
-        """`small_bytes` is the part of the limit that is reserved for `charge`. The default is one eighth."""
+        """Create a pool of `limit_bytes` that also caches up to `cache_bytes` of released buffers.
+
+        `small_bytes` is the part of the limit that is reserved for `charge`. The default is one eighth.
+        """
         self._call_soon = call_soon
 
         # Received bytes that connections keep outside the pool's buffers.
-        self._charged = 0
+        self._charged_bytes = 0
         self._charge_limit = limit_bytes // 8 if small_bytes is None else small_bytes
         self.short = self._charge_limit <= 0
         """Whether connections should start with small reads, because the bytes may have to be kept."""
@@ -167,9 +185,10 @@ class BufferPool:
 
         # Released buffers by size class, and their total bytes.
         self._free: dict[int, list[PoolBuffer]] = {}
-        self._cached = 0
+        self._cached_bytes = 0
         self._cache_limit = cache_bytes
-        # The minimum number of free buffers per size class since the last trim. That many were never needed.
+        # For each size class, the lowest number of free buffers since the last `trim`. If there were always at least
+        # three, then three buffers were never needed, and `trim` frees them.
         self._fewest_free: dict[int, int] = {}
 
         # Connections that wait for a typical buffer, for a huge buffer, and for permission to read.
@@ -182,12 +201,12 @@ class BufferPool:
     @property
     def in_use(self) -> int:
         """Bytes that requests hold now."""
-        return self._buffers_in_use + self._charged
+        return self._buffers_in_use + self._charged_bytes
 
     @property
     def full(self) -> bool:
         """Whether connections should read only to complete a frame that has already begun."""
-        return self._charged >= self._charge_limit
+        return self._charged_bytes >= self._charge_limit
 
     @property
     def contended(self) -> bool:
@@ -222,7 +241,7 @@ class BufferPool:
                 return None
         free = self._free.get(capacity)
         if free:
-            self._cached -= capacity
+            self._cached_bytes -= capacity
             buffer = free.pop()
             if len(free) < self._fewest_free[capacity]:
                 self._fewest_free[capacity] = len(free)
@@ -237,10 +256,10 @@ class BufferPool:
         """Take a buffer back. Views of the buffer must no longer be used."""
         capacity = buffer.capacity
         has_size_class = capacity <= _LARGEST_CLASS + _LARGEST_CLASS // 16
-        if has_size_class and self._cached + capacity <= self._cache_limit:
+        if has_size_class and self._cached_bytes + capacity <= self._cache_limit:
             self._free.setdefault(capacity, []).append(buffer)
             self._fewest_free.setdefault(capacity, 0)
-            self._cached += capacity
+            self._cached_bytes += capacity
         self._buffers_in_use -= capacity
         if capacity > _TYPICAL_REQUEST_BYTES:
             self._huge_in_use -= capacity
@@ -249,14 +268,14 @@ class BufferPool:
 
     def charge(self, size: int) -> None:
         """Account for received bytes that a connection must keep. This cannot fail, even above the limit."""
-        self._charged += size
-        self.short = self._charged * 2 >= self._charge_limit
+        self._charged_bytes += size
+        self.short = self._charged_bytes * 2 >= self._charge_limit
 
     def refund(self, size: int) -> None:
         """Release bytes that were charged."""
-        self._charged -= size
-        self.short = self._charged * 2 >= self._charge_limit
-        assert self._charged >= 0, "more memory given back than taken"
+        self._charged_bytes -= size
+        self.short = self._charged_bytes * 2 >= self._charge_limit
+        assert self._charged_bytes >= 0, "more memory given back than taken"
         self._schedule_grants()
 
     def _schedule_grants(self) -> None:
@@ -279,6 +298,7 @@ class BufferPool:
         return request
 
     def _grant(self) -> None:
+        """Serve the waiters for whom there is memory now."""
         self._is_grant_scheduled = False
         self._grant_buffers(self._typical_queue)
         self._grant_buffers(self._huge_queue)
@@ -315,7 +335,7 @@ class BufferPool:
         for capacity, unused in self._fewest_free.items():
             free = self._free[capacity]
             del free[:unused]
-            self._cached -= unused * capacity
+            self._cached_bytes -= unused * capacity
             self._fewest_free[capacity] = len(free)
 
 
@@ -340,9 +360,23 @@ class ReceiveBuffer:
 
 
 class Inbox:
-    """Bytes [start, end) of `view` are received and not handled. `end` is 0 while the inbox is empty."""
+    """The bytes that one connection has received and not handled yet. They are `view[start:end]`.
 
-    __slots__ = ("_charged", "_large", "_pool", "_shared", "end", "expects_large", "need", "start", "view")
+    The connection calls `receive`, handles the complete frames, and then calls `settle` or `begin_large` to move the
+    rest out of the shared buffer. `end` is 0 while the inbox is empty. The module's docstring shows the states.
+    """
+
+    __slots__ = (
+        "_charged_bytes",
+        "_large",
+        "_pool",
+        "_shared",
+        "end",
+        "expects_large",
+        "need",
+        "start",
+        "view",
+    )
 
     def __init__(self, shared: ReceiveBuffer, pool: BufferPool) -> None:
         self._shared = shared
@@ -353,15 +387,15 @@ class Inbox:
         self.need = 0
         """Size of the incomplete frame at `start`, prefix included; 0 when unknown."""
         # The bytes charged to the pool for the private copy. Not 0 only in state KEPT.
-        self._charged = 0
+        self._charged_bytes = 0
         # The frame's own buffer. Set only in state LARGE.
         self._large: PoolBuffer | None = None
         self.expects_large = False
-        """Whether the last frame was so large that the next recv should be short."""
+        """Whether the last frame was so large that the next recv is limited to `_FIRST_RECV_BYTES`."""
 
     def move_to(self, pool: BufferPool) -> None:
         """Switch to another pool and transfer the charged bytes. A large frame's buffer stays in the old pool."""
-        charged = self._charged
+        charged = self._charged_bytes
         self._pool.refund(charged)
         self._pool = pool
         pool.charge(charged)
@@ -382,9 +416,9 @@ class Inbox:
         return self.end >= self.need
 
     def receive(self, stream: Stream) -> int:
-        """Do one recv and return its result, 0 at the end of the stream; errors as `Stream.recv_into`.
+        """Call recv once, and return the number of new bytes, or 0 at the end of the stream.
 
-        The kept bytes must not contain a complete frame.
+        The caller must have handled all complete frames first. Raises the errors of `Stream.recv_into`.
         """
         if self._large is not None:
             received = stream.recv_into(self.view[self.end : self.need])
@@ -416,13 +450,16 @@ class Inbox:
         return received
 
     def adopt_shared(self, received: int) -> None:
-        """Fill an empty inbox with the first `received` bytes of the shared buffer."""
+        """Make the first `received` bytes of the shared buffer the content of an empty inbox. Nothing is copied."""
         self.view = self._shared.whole
         self.start = 0
         self.end = received
 
     def settle(self, position: int, need: int) -> None:
-        """Keep the bytes from `position` on after a burst. `need` is the size of the frame that starts there."""
+        """End a burst that has handled everything before `position`, and keep the rest safe from the next recv.
+
+        `need` is the size of the incomplete frame at `position`, with its prefix, or 0 if that is unknown.
+        """
         self.need = need
         if self._large is not None:
             if position:  # the large frame was handled
@@ -434,12 +471,12 @@ class Inbox:
         if rest == 0:
             self.expects_large = False
             self._clear()
-        elif self._charged:
+        elif self._charged_bytes:
             self.start = position  # the bytes are already in a private copy
         else:
             # The next recv of any connection overwrites the shared buffer.
             data = bytearray(self.view[position : self.end])
-            self._charged = rest
+            self._charged_bytes = rest
             self._pool.charge(rest)
             self.view = memoryview(data)
             self.start = 0
@@ -450,12 +487,12 @@ class Inbox:
         return need > SMALL_FRAME_BYTES and self._large is None
 
     def begin_large(self, buffer: PoolBuffer, position: int, need: int) -> None:
-        """Move the start of a large frame from `position` into `buffer`."""
+        """Copy the start of a large frame from `position` into `buffer`, which will receive all of its `need` bytes."""
         received = self.end - position
         buffer.view[:received] = self.view[position : self.end]
         self._refund()
         self._large = buffer
-        self.expects_large = need > _GATHERED_FRAME_BYTES
+        self.expects_large = need > _EXPECT_LARGE_ABOVE_BYTES
         self.view = buffer.view
         self.start = 0
         self.end = received
@@ -469,15 +506,15 @@ class Inbox:
         self._clear()
 
     def _clear(self) -> None:
-        if self._charged:
+        if self._charged_bytes:
             self._refund()
         self.view = _EMPTY
         self.start = self.end = self.need = 0
 
     def _refund(self) -> None:
-        if self._charged:
-            self._pool.refund(self._charged)
-            self._charged = 0
+        if self._charged_bytes:
+            self._pool.refund(self._charged_bytes)
+            self._charged_bytes = 0
 
 
 class BrokenSliceError(Exception):
@@ -492,7 +529,10 @@ def response_size(response: Response) -> int:
 
 
 class SendQueue:
-    """Parts in sending order. `size` counts all bytes, `in_files` those of file ranges, which take no memory."""
+    """The parts of one connection's responses that are ready but not sent yet, in sending order.
+
+    `size` is the number of unsent bytes. `in_files` is how many of those are in file ranges, and so use no memory.
+    """
 
     __slots__ = ("in_files", "parts", "size")
 
@@ -524,7 +564,7 @@ class SendQueue:
         self.in_files = 0
 
     def next_ranges(self, quantum: int) -> list[FileSlice]:
-        """Return the file ranges that the next `send` may read."""
+        """Return the file ranges that a `send` with this `quantum` may read, so that the caller can load them first."""
         # `send` checks its quantum only between system calls, so it can exceed it by one call's gathered bytes.
         ranges = []
         for part in self.parts:
@@ -550,7 +590,7 @@ class SendQueue:
                     parts.clear()
                     self.size = 0
                 else:
-                    self._drop(sent)
+                    self._remove_sent(sent)
                     quantum_left -= sent
             while parts and quantum_left > 0:
                 quantum_left -= self._send_some(stream)
@@ -559,7 +599,10 @@ class SendQueue:
         return not parts and not stream.unsent
 
     def _send_some(self, stream: Stream) -> int:
-        """Send the buffers up to the next large file range, or some of that range; return the bytes sent."""
+        """Make one system call for the parts at the front, and return the number of bytes sent.
+
+        A large file range goes out with sendfile. Anything else is gathered into one call, up to the next large range.
+        """
         parts = self.parts
         head = parts[0]
         if type(head) is FileSlice and head.length > COPIED_SLICE_BYTES:
@@ -573,19 +616,20 @@ class SendQueue:
             and type(second := parts[1]) is FileSlice
             and second.length > COPIED_SLICE_BYTES
         ):
-            # The fields that precede a partition's records. There is nothing to gather them with.
+            # These are the response's fields before a partition's records. They are the only part before the next large
+            # range, so skip the gathering. `more` tells the kernel that further bytes follow at once.
             size = len(head)
             sent = stream.send((head,), more=True)
         else:
             buffers, more = self._gather()
             sent = stream.send(buffers, more=more)
-            self._drop(sent)
+            self._remove_sent(sent)
             return sent
         if sent == size:
             self.size -= size
             del parts[0]
         else:
-            self._drop(sent)
+            self._remove_sent(sent)
         return sent
 
     def _gather(self) -> tuple[list[Buffer], bool]:
@@ -605,7 +649,7 @@ class SendQueue:
                 return buffers, index + 1 < len(parts)
         return buffers, False
 
-    def _drop(self, sent: int) -> None:
+    def _remove_sent(self, sent: int) -> None:
         """Remove `sent` bytes from the front."""
         parts = self.parts
         self.size -= sent
@@ -629,6 +673,11 @@ class SendQueue:
 
 
 def _send_file(stream: Stream, part: FileSlice) -> int:
+    """Send some of a file range, and return the number of bytes sent.
+
+    sendfile can fail because of the socket or because of the file. A socket's error stays an OSError, while a file's
+    error becomes BrokenSliceError, so that a broker's fault is not mistaken for a client that has disconnected.
+    """
     try:
         sent = stream.sendfile(part.file, part.offset, part.length)
     except (BlockingIOError, ConnectionError, TimeoutError):

@@ -1,7 +1,15 @@
-"""Assigns every reason for closing a connection to the client or to the cluster, and counts the failures (design 4.1).
+"""Decides which closed connections point to a problem of the cluster, and counts them (design section 4.1).
 
-A closed connection counts as a failure unless this table lists its reason as the client's own, and a test fails for a
-reason without an entry. An unauthenticated client can provoke most of the reasons, so none makes `Ready` False.
+Connections close all the time, and most reasons are harmless: the client has disconnected, was idle, or broke the
+protocol. Other reasons deserve an administrator's attention. If every TLS handshake on a listener fails, for example,
+its certificate is probably wrong.
+
+`CLOSE_CAUSES` classifies every `CloseReason`, and has the text for the cluster's status. A test fails if a reason has no
+entry. The network layer records closed client connections in `ListenerOutcomes`, from which `server.listener_watch`
+decides whether to report a problem.
+
+Such a problem never makes the cluster's `Ready` condition False, because any host that can reach the port can provoke
+most of these failures without authenticating.
 """
 
 from __future__ import annotations
@@ -15,14 +23,16 @@ from strandline_broker.net.metrics import CloseReason
 
 
 class Stage(Enum):
-    """The part of a connection's life that has failed."""
+    """At which point a connection has failed. That determines whether other, successful clients disprove the problem."""
 
     NONE = auto()
     """The connection ended normally, or the client's own behaviour ended it."""
     ADMISSION = auto()
-    """The client was not admitted. That concerns the cluster only while the listener admits no other client."""
+    """The client did not get past the connection limits, TLS or SASL. If the listener admits other clients meanwhile, the
+    fault is probably this client's, so it is a problem of the cluster only while the listener admits none."""
     SERVICE = auto()
-    """The broker failed to serve a client. Such a client reconnects successfully, so new clients prove nothing."""
+    """The broker failed while it served an admitted client. That client can reconnect and fail again, so successful new
+    connections do not show that the problem is over."""
 
 
 class CloseCause(NamedTuple):
@@ -30,12 +40,13 @@ class CloseCause(NamedTuple):
 
     stage: Stage
     cause: str = ""
-    """A clause for the status."""
+    """A clause that describes the failure in the cluster's status."""
     next_step: str = ""
     """A sentence that tells the administrator what to do."""
 
 
-_CLIENTS_OWN: Final = CloseCause(Stage.NONE)
+_NO_FAILURE: Final = CloseCause(Stage.NONE)
+"""The entry for a normal end and for a client's own fault. Neither is counted or reported."""
 _REPORT_BUG: Final = "Read the error in the broker's log, and report a bug."
 _CHECK_PROTOCOL: Final = "Compare security.protocol of the clients in the broker's log with the listener."
 _CHECK_NETWORK: Final = (
@@ -91,22 +102,22 @@ CLOSE_CAUSES: Final[Mapping[CloseReason, CloseCause]] = {
         "Block the addresses in the broker's log if they are not your clients; otherwise give the broker more CPU.",
     ),
     # The normal ends of a connection.
-    CloseReason.PEER_CLOSED: _CLIENTS_OWN,
-    CloseReason.BROKEN: _CLIENTS_OWN,
-    CloseReason.SHUTDOWN: _CLIENTS_OWN,
-    CloseReason.IDLE: _CLIENTS_OWN,
-    CloseReason.HTTP_ANSWERED: _CLIENTS_OWN,
-    CloseReason.USER_REMOVED: _CLIENTS_OWN,
+    CloseReason.PEER_CLOSED: _NO_FAILURE,
+    CloseReason.BROKEN: _NO_FAILURE,
+    CloseReason.SHUTDOWN: _NO_FAILURE,
+    CloseReason.IDLE: _NO_FAILURE,
+    CloseReason.HTTP_ANSWERED: _NO_FAILURE,
+    CloseReason.USER_REMOVED: _NO_FAILURE,
     # The client breaks the protocol or a limit. A handler closes a connection for an unsupported version, for an
     # oversized response, and for a rejected batch with acks=0, whose error counts for its partition.
-    CloseReason.HANDLER: _CLIENTS_OWN,
-    CloseReason.BAD_LENGTH: _CLIENTS_OWN,
-    CloseReason.TOO_LARGE: _CLIENTS_OWN,
-    CloseReason.MALFORMED: _CLIENTS_OWN,
-    CloseReason.HTTP_ON_PLAIN: _CLIENTS_OWN,
-    CloseReason.SESSION_EXPIRED: _CLIENTS_OWN,
-    CloseReason.SLOW_FRAME: _CLIENTS_OWN,
-    CloseReason.SLOW_READER: _CLIENTS_OWN,
+    CloseReason.HANDLER: _NO_FAILURE,
+    CloseReason.BAD_LENGTH: _NO_FAILURE,
+    CloseReason.TOO_LARGE: _NO_FAILURE,
+    CloseReason.MALFORMED: _NO_FAILURE,
+    CloseReason.HTTP_ON_PLAIN: _NO_FAILURE,
+    CloseReason.SESSION_EXPIRED: _NO_FAILURE,
+    CloseReason.SLOW_FRAME: _NO_FAILURE,
+    CloseReason.SLOW_READER: _NO_FAILURE,
 }
 
 
@@ -122,18 +133,20 @@ class ListenerOutcomes:
 
     def __init__(self) -> None:
         self.failures: Counter[ListenerReason] = Counter()
+        """The number of failed connections since the broker started."""
         self.details: dict[ListenerReason, str] = {}
         """What is known about the last failure, such as OpenSSL's reason. It never contains a client's input."""
         self.admitted_at: dict[str, float] = {}
-        """By listener, the loop time at which its newest served connection was opened. Only closed connections count."""
+        """By listener, the loop time at which its newest successfully admitted connection was opened. A connection is
+        recorded only when it closes, so `Server.newest_client_at` also looks at the open ones."""
 
     def record_failure(self, listener: str, reason: CloseReason, detail: str = "") -> None:
-        """Count a closed or rejected connection, unless its reason is the client's own."""
+        """Count a closed or rejected connection, unless `CLOSE_CAUSES` says that its reason is no failure."""
         if CLOSE_CAUSES[reason].stage is not Stage.NONE:
             key = ListenerReason(listener, reason)
             self.failures[key] += 1
             self.details[key] = detail
 
     def record_served(self, listener: str, opened_at: float) -> None:
-        """Record that a connection was served before it closed."""
+        """Record that a connection, now closed, had been admitted. This shows that the listener worked at `opened_at`."""
         self.admitted_at[listener] = max(opened_at, self.admitted_at.get(listener, opened_at))

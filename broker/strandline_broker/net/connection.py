@@ -1,10 +1,17 @@
-"""A client connection: reads request frames, sends responses in request order and enforces the `Limits`.
+"""Serves one accepted connection: reads its requests, passes them to a handler, and sends the responses in order.
 
-The socket's reader callback calls recv once, passes every complete frame to the `RequestHandler`, calls `end_of_burst`
-and sends all ready responses together. This sequence is a *burst*. There is no task or future per request. A handler
-either returns a response, or returns a `Pending` and completes it later on the event loop's thread.
+`net.server` creates a `Connection` for each accepted socket, and one `Hub` for the state that they all share. The API
+layer provides the `RequestHandler`. This code runs for every request, so it uses plain callbacks, with no task or future
+per request. A *frame* is a request with its length prefix. When the socket is readable, the connection runs a *burst*:
 
-Each reason to pause a connection is a bit in `_blocked`. While any bit is set, no frame is read or handled.
+1. It calls recv once.
+2. It passes every complete frame to `RequestHandler.handle`. The handler returns either a response, or a `Pending` that
+   it completes later on the event loop's thread.
+3. It calls `RequestHandler.end_of_burst`, where the handler does work that it has collected, such as appending batches.
+4. It sends all ready responses together.
+
+**Pausing.** A connection can have several reasons at once to stop taking requests. Each is a bit in `_blocked`, and no
+frame is read or handled while any bit is set. Responses are still sent.
 
     bit        set when                                      cleared when
     MUTED      a Pending with `mute` is incomplete           the Pending completes or unmutes
@@ -17,28 +24,31 @@ Each reason to pause a connection is a bit in `_blocked`. While any bit is set, 
     DRAINING   either side is ending the connection          never; it closes once all responses are sent
     CLOSING    `close` was called                            never; it closes after the burst
 
-Responses are still sent while a connection is paused. The reader is removed from the selector only if data arrives during
-the pause, so muting a consumer that waits for its long poll costs no system calls.
+The socket stays in the selector during a pause, and is removed only if data arrives. A consumer that silently waits for
+its long poll therefore costs no system calls. A paused connection resumes in a later iteration of the event loop, never
+inside another connection's burst.
 
 **Request memory.** All connections receive into one shared buffer, which the next recv overwrites. After a burst, the
-`Inbox` therefore copies any unhandled bytes and charges them to the connection's `BufferPool`. A large frame instead
-reserves a pool buffer for its full size. If the pool cannot provide the memory, the connection pauses with MEMORY.
-`net.buffers` describes the pools.
+connection's `Inbox` therefore copies any unhandled bytes, and a large frame gets a buffer of its own. Both count against
+the limit of a `BufferPool`. If the pool has no memory, the connection pauses with MEMORY. See `net.buffers`.
 
-**Response memory.** An unsent response is in one of two places. `_outbox` has the bytes that may be sent now. `_queue`
-has the first incomplete `Pending` and all later responses, and `_queued_bytes` is the size of the complete ones. When the
-first `Pending` completes, the ready responses move to the outbox and their size is subtracted from `_queued_bytes`.
-Two limits apply:
+**Response order.** Suppose that requests A, B and C arrive, and only B is not complete at once:
 
-- A connection pauses with BACKLOG when its outbox and queue together exceed `Hub.max_unsent`. File ranges are included.
-- After each attempt to send, the connection reports the change in its unsent memory to the hub. File ranges in the outbox
-  are excluded because they use no memory, but queued responses count in full. While the total of all connections is at
-  `output_memory_bytes` or above, `Hub.max_unsent` is 0. A connection must then send its responses before it handles
-  another request, and the server closes clients that have stopped reading.
+    _outbox: A                  may be sent now
+    _queue:  Pending B, C       C must wait for B; `_queued_bytes` is the size of C
 
-The `Hub` also coalesces writes. Responses that complete during a burst are sent when the burst ends. Responses that
-complete at other times, for example after an fsync, are sent in the next loop iteration, except with `complete_now`. A
-paused connection resumes in a later iteration, never inside another connection's burst.
+When B completes, B and C move to the outbox. If that happens during a burst, they are sent at its end. If it happens at
+another time, for example after an fsync, they are sent in the next loop iteration, so that responses which complete
+together share one write. `Pending.complete_now` skips that wait.
+
+**Response memory.** Two limits protect the broker from clients that do not read their responses:
+
+- A connection pauses with BACKLOG when its outbox and queue together exceed `Hub.max_unsent`. This includes records that
+  are sent straight from a file (*file ranges*).
+- The hub adds up the unsent memory of all connections. File ranges in the outbox use no memory and are excluded, but
+  queued responses count in full. While the total is at `output_memory_bytes` or above, `Hub.max_unsent` is 0. A
+  connection must then send its responses before it handles another request, and the server closes clients that have
+  stopped reading.
 
 Handlers may use a connection's public attributes, `throttle`, `resume`, `run_in_turn` and `close`. The methods `wake`,
 `flush_collected`, `unmute`, `drain` and `completed` are internal to this package.
@@ -78,6 +88,7 @@ from strandline_broker.net.turns import ClientKey, Share, Turns
 from strandline_broker.seams.disk import FileSlice
 from strandline_broker.seams.network import Address, Stream
 
+# The first byte that a TLS client sends, and the first four bytes of HTTP requests ("PRI " begins HTTP/2).
 _TLS_HANDSHAKE = 0x16
 _HTTP_METHODS = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ")
 
@@ -93,16 +104,18 @@ THROTTLED = 128
 HELD = 256
 # How long to wait for the client to close the connection after the last response was sent.
 _LINGER_S = 0.5
-# After this time, the kernel may have evicted the records of a response that is still unsent.
+# If sending has been blocked for this long, the kernel may have dropped the response's records from the page cache.
+# Sending them would then block the event loop on the disk. See `Connection._pause_if_evicted`.
 _RELOAD_AFTER_S = 1.0
 # For these reasons, the broker waits for the client to close the connection. See `Connection._linger`.
 _LINGERING_REASONS = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
-# A connection that never sends a request ends for one of these reasons.
-_WAITING_FOR_LOGIN = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
+# The broker gave up waiting for a login. A connection that never sends anything also ends for one of these reasons.
+_UNFINISHED_LOGIN_REASONS = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
 
 _unpack_length = struct.Struct(">i").unpack_from
 _ids = itertools.count(1)
 
+# The level at which a closed connection is logged. Any other reason is a warning.
 _LOG_LEVELS = {
     CloseReason.PEER_CLOSED: logging.DEBUG,
     CloseReason.BROKEN: logging.DEBUG,
@@ -114,7 +127,8 @@ _LOG_LEVELS = {
 
 
 Reload = Callable[[list[FileSlice], Callable[[], None]], bool]
-"""See `ColdReads.reload`."""
+"""Checks whether file ranges are in the page cache. If one is not, it starts to load that range, returns True, and calls
+the callback afterwards. See `ColdReads.reload`."""
 
 
 class RequestHandler(Protocol):
@@ -154,11 +168,14 @@ class Pending:
         self.mute = mute
         self.response: Response | None = None
         self.durations: Durations | None = None
-        """The histogram for this response's latency, or None if the latency is not measured."""
+        """The histogram for this response's latency, or None if the latency is not measured. The connection sets this and
+        the next two fields."""
         self.request_count = 0
-        """The number of requests for which the latency is recorded."""
+        """How many requests are recorded with this response's latency. See `Connection._record_latency`."""
         self.since = 0.0
         """Loop time at which the measurement starts. A handler resets it to exclude time spent waiting for an event."""
+        # The connection that waits for this response. It is None until the handler has returned this object, and again
+        # after the completion or after the connection has closed.
         self._owner: Connection | None = None
         self.done = False
         """Whether the response has been set."""
@@ -222,7 +239,7 @@ HOLD: Final = Pending()
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """The listener that accepted a connection."""
+    """The listener that accepted a connection. An `internal` listener serves other brokers instead of clients."""
 
     name: str
     internal: bool = False
@@ -230,7 +247,12 @@ class Listener:
 
 
 class Connection:
-    """Serves one client. The API layer owns `context`, `permissions` and `quotas`, and may also set `principal`."""
+    """One connection from a client or from another broker. The module's docstring describes how it works.
+
+    The API layer keeps its own state for the connection in `context` (the SASL state), `permissions` (cached
+    authorization) and `quotas` (the client's meters). This module never reads those. The API layer also fills in
+    `client_id` and `client_software`, and replaces `principal` after authentication.
+    """
 
     __slots__ = (
         "__weakref__",
@@ -292,6 +314,7 @@ class Connection:
         # Whether the hub will call `flush_collected`.
         self._is_flush_pending = False
         self._closed = False
+        # Whether all responses are sent and the connection only waits for the client to close it. See `_linger`.
         self._lingering = False
         # The reason and the log message with which a CLOSING or DRAINING connection will close.
         self._closing_reason: tuple[CloseReason, str] = (CloseReason.HANDLER, "")
@@ -338,7 +361,11 @@ class Connection:
             self._hub.audit.record_failed_authentication(self.actor, operation, reason, user)
 
     def note_failure(self, kind: CloseReason, detail: str) -> None:
-        """Count this connection as failed for `kind`, even if the client closes it first. `detail` is for the status."""
+        """Remember a failure, so that the listener's status counts it when the connection closes.
+
+        After a failed authentication, for example, the client may disconnect before the broker does, which would look
+        like a normal end. `detail` is shown in the status.
+        """
         self._failure = (kind, detail)
 
     @property
@@ -352,7 +379,12 @@ class Connection:
         self._stream.set_reader(self._on_readable)
 
     def require_authentication(self) -> None:
-        """Apply the limits for unauthenticated connections until `mark_authenticated` is called."""
+        """Apply the limits for unauthenticated connections until `mark_authenticated` is called.
+
+        Until then, the connection has a lower limit for the size of requests and uses the memory pool for logins. It
+        also occupies one of the slots for unauthenticated connections, and may be evicted if it stalls (see
+        `net.limits`).
+        """
         hub = self._hub
         self.max_frame_bytes = min(self.max_frame_bytes, hub.limits.max_broker_frame_bytes)
         self._move_to_pool(hub.login_pool)
@@ -361,7 +393,7 @@ class Connection:
         unauthenticated.add(self, self.peer[0], hub.now(), evict, self._idle_s)
 
     def _idle_s(self) -> float:
-        """Return how long the broker has been waiting for the client."""
+        """Return how long the broker has been waiting for the client, or 0 if the client is waiting for the broker."""
         return 0.0 if self._blocked & (YIELDED | MUTED) else self._hub.now() - self._last_active
 
     def mark_authenticated(self) -> None:
@@ -433,6 +465,8 @@ class Connection:
             return
         try:
             work()
+            # Watch the socket again unless the work has paused the connection. MUTED does not count, because a muted
+            # client usually sends nothing until it has its response.
             if not self._reading and not self._blocked & ~MUTED:
                 self.start()
         except Exception as error:  # noqa: BLE001  # only this connection fails
@@ -467,11 +501,14 @@ class Connection:
             self.fail(error)
 
     def _read(self) -> None:
-        """Read in any state of the inbox and the memory pool. `_on_readable` handles the usual state itself."""
+        """Call recv once and handle what has arrived. This is the general path, and `_on_readable` has a shortcut."""
         if self._blocked:
+            # Data has arrived during a pause. Stop watching the socket, or the selector would report it in every pass.
             self._reading = False
             self._stream.set_reader(None)
             return
+        # Begin no new frame while the pool is full. A frame that has begun may continue, because handling it frees
+        # memory.
         if self._pool.full and not self._inbox.holding:
             self._wait_for_memory(0)
             return
@@ -508,11 +545,13 @@ class Connection:
                 self._blocked |= HELD
                 self._inbox.adopt_shared(received)
                 self._end_burst(0, arrived)
-                self._settle(0, 0, is_new_frame=False)
+                self._finish_read(0, 0, is_new_frame=False)
                 return
             if response is not None:
                 self._enqueue(response)
-                self._measure(response, frame[1], 1, arrived)  # frame[1] is the low byte of the API key
+                self._record_latency(
+                    response, frame[1], 1, arrived
+                )  # frame[1] is the low byte of the API key
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             self._reject_request(error)
         self._end_burst(1, arrived)
@@ -525,9 +564,13 @@ class Connection:
             self._tear_down(*self._closing_reason)
 
     def _burst(self) -> None:
-        """Handle the complete frames in the inbox for one turn, then send the ready responses of all connections.
+        """Handle the complete frames in the inbox, then send the ready responses of all connections.
 
-        Consecutive requests of one API form a run, whose latency is measured only once.
+        The burst stops early if the connection pauses, its turn is over, or it reaches `max_requests_per_burst`. The
+        remaining frames then stay in the inbox.
+
+        Measuring the latency of every request would be costly. Consecutive requests of one API therefore form a *run*,
+        and the latency of its first request is recorded for all of them.
         """
         hub, inbox, outbox, queue = self._hub, self._inbox, self._outbox, self._queue
         handle, now = hub.handle, hub.now
@@ -539,6 +582,7 @@ class Connection:
         run_response: Response | Pending | None = None
         run_api_key = -1
         view, position, end = inbox.view, inbox.start, inbox.end
+        # `need` becomes the size of the incomplete frame at which the burst stops, if its length prefix has arrived.
         run_length = need = handled = 0
         hub.in_burst = self._bursting = True
         try:
@@ -547,6 +591,7 @@ class Connection:
                     break
                 (size,) = _unpack_length(view, position)
                 if not 0 < size <= max_frame_bytes:
+                    # This is no valid Kafka request. The first bytes of an HTTP request also read as too large a length.
                     is_http = self._try_serve_http(view, position, end)
                     if not is_http:
                         self._reject_length(size, view, position, end)
@@ -576,32 +621,33 @@ class Connection:
                     self._enqueue(response)
                 if response is not None:
                     if api_key != run_api_key:
-                        self._measure(run_response, run_api_key, run_length, arrived)
+                        self._record_latency(run_response, run_api_key, run_length, arrived)
                         run_response, run_api_key, run_length = response, api_key, 0
                     run_length += 1
                 if self._blocked:
-                    handled += 1
+                    handled += 1  # the loop variable does not include this frame yet
                     break
             else:
                 # The burst has reached `max_requests_per_burst`.
                 handled = len(hub.burst_range)
                 self._wait_for_turn(self._handle_inbox)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
-            handled += 1
+            handled += 1  # the failed frame counts too
             self._reject_request(error)
         finally:
-            self._measure(run_response, run_api_key, run_length, arrived)
+            self._record_latency(run_response, run_api_key, run_length, arrived)
             self._end_burst(handled, arrived)
-        has_begun_large_frame = self._settle(position, need, is_new_frame=handled > 0)
+        has_begun_large_frame = self._finish_read(position, need, is_new_frame=handled > 0)
         if has_begun_large_frame and not self._blocked:
             self._read()  # the rest of a large frame has probably arrived already
 
-    def _measure(
+    def _record_latency(
         self, response: Response | Pending | None, api_key: int, requests: int, arrived: float
     ) -> None:
-        """Record the latency of consecutive requests of one API, using the latency of the first for all of them.
+        """Record the time from `arrived` until `response` is complete, for `requests` requests of one API.
 
-        Inter-broker requests are excluded, because they are mostly long polls and would hide the clients' latency.
+        If the response is still pending, this only prepares it, and `completed` records the latency. Inter-broker
+        requests are excluded, because they are mostly long polls and would hide the clients' latency.
         """
         if response is None or self.listener.internal:
             return
@@ -614,6 +660,7 @@ class Connection:
             durations.add(self._hub.now() - arrived, requests)
 
     def _end_burst(self, handled: int, arrived: float) -> None:
+        """Count the `handled` requests, let the handler do its collected work, and report the time to `net.turns`."""
         hub = self._hub
         if handled:
             self.requests += handled
@@ -628,13 +675,14 @@ class Connection:
         self._last_active = now = hub.now()
         self.turns.spend(now - arrived)
 
-    def _settle(self, position: int, need: int, *, is_new_frame: bool) -> bool:
-        """Move unhandled bytes out of the shared buffer, send responses, and close the connection if requested.
+    def _finish_read(self, position: int, need: int, *, is_new_frame: bool) -> bool:
+        """Clean up after a burst: keep the unhandled bytes, send the responses, and close if that was requested.
 
-        The unhandled bytes start at `position`, and `need` is the size of their frame, or 0 if unknown. `is_new_frame`
-        restarts the time limit for that frame's arrival.
+        The unhandled bytes start at `position`, and must leave the shared buffer before the next recv. `need` is the
+        size of their frame, or 0 if unknown. `is_new_frame` means that the burst has handled a frame, so the bytes
+        belong to a later one, whose time limit starts now.
 
-        Returns whether a large frame was started, in which case the caller should read again immediately.
+        Returns True if a large frame has just got its own buffer. The caller should then read again immediately.
         """
         hub = self._hub
         inbox = self._inbox
@@ -651,6 +699,8 @@ class Connection:
                 self._wait_for_memory(need)
         else:
             inbox.settle(position, need)
+        # The server closes connections whose frame arrives too slowly, so record when this one began. A paused connection
+        # is not timed, because the broker is not reading from it.
         if inbox.holding and not self._blocked:
             if is_new_frame or self not in hub.frame_started:
                 hub.frame_started.pop(self, None)
@@ -664,7 +714,11 @@ class Connection:
         return has_begun_large_frame
 
     def _try_serve_http(self, view: memoryview, position: int, end: int) -> bool:
-        """Respond to a complete HTTP request and close. Return False if the bytes are not HTTP that the listener serves."""
+        """Serve the bytes as an HTTP request, if they are one and this listener offers HTTP. Otherwise, return False.
+
+        Only the first request of a connection can be HTTP. A complete request gets its response, and the connection
+        closes. An incomplete one stays in the inbox until more bytes arrive. Both cases return True.
+        """
         if self.http is None or self.requests or bytes(view[position : position + 4]) not in _HTTP_METHODS:
             return False
         if end - position > LOGIN_FRAME_BYTES:
@@ -740,7 +794,11 @@ class Connection:
             self._hub.metrics.in_flight_pauses += 1
 
     def completed(self, pending: Pending, response: Response | None, /, *, send_now: bool = False) -> None:
-        """Accept the response of a `Pending` and move all responses that are now ready to the outbox."""
+        """Accept the response of a `Pending`, and move all responses that are now ready to the outbox.
+
+        `response` is None if the request has no response. The outbox is sent when the hub next flushes, or immediately
+        with `send_now` (see `Pending.complete_now`).
+        """
         queue = self._queue
         first = queue[0]
         if pending.durations is not None and response is not None:
@@ -791,7 +849,11 @@ class Connection:
             self._hub.flush_later(self)
 
     def _send_directly(self, response: bytes) -> bool:
-        """Send the only outstanding response without the outbox. Return False if the connection's state rules that out."""
+        """Send the only outstanding response straight to the socket, as a shortcut past the outbox.
+
+        Return False if nothing was done, and the caller must take the general path. Return True if the response was
+        sent, if its unsent rest is now in the outbox, or if the connection has failed.
+        """
         if self._blocked or self._writing or self._outbox.size:
             return False
         stream, hub = self._stream, self._hub
@@ -812,7 +874,7 @@ class Connection:
             self._outbox.add([memoryview(response)[sent:]])
             self._writing = True
             stream.set_writer(self._on_writable)
-            self._count_unsent()
+            self._report_unsent_memory()
         return True
 
     def flush_collected(self) -> None:
@@ -829,13 +891,13 @@ class Connection:
             is_all_sent = self._send()
             if is_all_sent:
                 if self._queued_bytes or self._reported_unsent_bytes:
-                    self._count_unsent()
+                    self._report_unsent_memory()
                 return
             self._writing, self._writing_since = True, self._last_active
             self._stream.set_writer(self._on_writable)
-        self._count_unsent()
+        self._report_unsent_memory()
 
-    def _count_unsent(self) -> None:
+    def _report_unsent_memory(self) -> None:
         """Report the change in unsent memory to the hub. Queued responses count in full, including their file ranges."""
         outbox = self._outbox
         unsent_bytes = outbox.size - outbox.in_files + self._queued_bytes
@@ -854,12 +916,16 @@ class Connection:
                 self._writing = False
                 self._stream.set_writer(None)
             if self._reported_unsent_bytes:
-                self._count_unsent()
+                self._report_unsent_memory()
         except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
 
     def _pause_if_evicted(self) -> bool:
-        """Stop sending to a slow reader until its next records are in the page cache again. Return whether it stopped."""
+        """Stop sending if the next records have left the page cache, and return whether sending has stopped.
+
+        The records were cached when the response was built, but a slow client may take long to read it. If the kernel
+        has evicted them since, they are loaded again in the background, and `_resume_sending` is called afterwards.
+        """
         hub = self._hub
         if hub.reload is None or hub.now() - self._writing_since < _RELOAD_AFTER_S:
             return False
@@ -965,6 +1031,11 @@ class Connection:
         self._memory_request = self._pool.wait(size, self._on_memory)
 
     def _on_memory(self, buffer: PoolBuffer | None) -> None:
+        """Resume after `_wait_for_memory`.
+
+        `buffer` is None in two cases: the connection only waited for permission to read, or the system has no memory for
+        the buffer that it requested. The size of the request tells them apart.
+        """
         request = self._memory_request
         self._memory_request = None
         if buffer is not None:
@@ -980,7 +1051,8 @@ class Connection:
         if self._blocked & flag:
             self._blocked &= ~flag
             if not self._blocked and (self._inbox.end or not self._reading):
-                # The inbox may hold complete frames, so no read may come before `wake`.
+                # The inbox may hold complete frames, which must be handled before the next recv. YIELDED keeps the
+                # connection from reading until `wake` has done that.
                 self._blocked |= YIELDED
                 self._hub.wake_later(self)
 
@@ -998,6 +1070,7 @@ class Connection:
             self._take_turn(self._handle_inbox)
 
     def _handle_inbox(self) -> None:
+        """Continue after a pause: handle the kept frames, or restart the time limit of a partly received large frame."""
         if self._blocked:
             return
         inbox = self._inbox
@@ -1028,7 +1101,9 @@ class Connection:
     def check_frame(self, now: float, started: float, contended: Collection[BufferPool]) -> None:
         """Close the connection if the frame that began at `started` arrives too slowly.
 
-        The server calls this periodically. A stricter deadline applies in the `contended` pools, which have waiters.
+        The server calls this periodically. An incomplete frame holds memory, so every frame must arrive within a timeout
+        that grows with its size. In the `contended` pools, other connections are waiting for that memory, so after a
+        short grace period the frame must also keep up a minimum rate.
         """
         limits = self._hub.limits
         inbox = self._inbox
@@ -1059,8 +1134,9 @@ class Connection:
         elif CLOSE_CAUSES[kind].stage is Stage.NONE:
             if self.is_served:
                 outcomes.record_served(name, self.opened_at)
-        elif self.requests or kind not in _WAITING_FOR_LOGIN:
-            # A login that timed out or was evicted counts only if the client has sent a request.
+        elif self.requests or kind not in _UNFINISHED_LOGIN_REASONS:
+            # An unfinished login counts only if the client has sent a request. A silent connection, as in a port scan,
+            # says nothing about the listener's health.
             outcomes.record_failure(name, kind)
 
     def _tear_down(self, kind: CloseReason, reason: str) -> None:
@@ -1078,7 +1154,7 @@ class Connection:
         self._inbox.clear()
         self._outbox.clear()
         self._queued_bytes = 0
-        self._count_unsent()
+        self._report_unsent_memory()
         for entry in self._queue:
             if isinstance(entry, Pending):
                 entry.detach()
@@ -1139,10 +1215,13 @@ class Hub:
         audit: AuditLog | None = None,
         reload: Reload | None = None,
     ) -> None:
+        """Create the shared state. `removed` is called with each connection that has closed."""
         self.loop = loop
         self.now = loop.time
         self.turns = Turns(loop)
         self.handler = handler
+        # `now`, `handle`, `max_frame_bytes` and `burst_range` are shortcuts that save lookups and calls for the
+        # connections.
         self.handle = handler.handle
         self.limits = limits
         self.max_frame_bytes = limits.max_frame_bytes
@@ -1153,13 +1232,15 @@ class Hub:
         self.reload = reload
         self.removed = removed
         self.log = RateLimitedLog(logging.getLogger("strandline_broker.net"), loop.time)
-        # Clients, brokers and unauthenticated connections have separate pools. The last is sized for its connection limit.
+        # Clients, brokers and unauthenticated connections have separate pools, so that none can exhaust another's memory.
+        # The login pool has room for one login frame per slot, and there are two sets of slots (clients and brokers).
         self.pool = BufferPool(limits.request_memory_bytes, limits.request_memory_cache_bytes, loop.call_soon)
         self.broker_pool = BufferPool(limits.broker_memory_bytes, 0, loop.call_soon)
         login_frames_bytes = 2 * limits.max_connections_before_login * LOGIN_FRAME_BYTES
         self.login_pool = BufferPool(
             login_frames_bytes + limits.broker_memory_bytes, 0, loop.call_soon, small_bytes=login_frames_bytes
         )
+        # The slots for logins, by whether the listener is internal.
         self.unauthenticated = {
             internal: UnauthenticatedConnections(limits.max_connections_before_login)
             for internal in (False, True)
@@ -1168,17 +1249,20 @@ class Hub:
         """Memory used by the unsent responses of all connections, in bytes."""
         self.max_unsent = limits.output_backlog_bytes
         """Unsent bytes above which a connection pauses. It is 0 while response memory is exhausted."""
-        # Half of a pool's limit for kept bytes lies between `short` and `full`. The receive buffer must not exceed that
-        # headroom, or one read could fill the pool and pause all of its connections.
+        # A pool reserves part of its memory for kept bytes, and switches to short reads when half of that part is used.
+        # The receive buffer must fit into the other half. Otherwise, one full read could fill the pool and pause all of
+        # its connections.
         headroom = max(min(limits.request_memory_bytes // 16, login_frames_bytes // 2), 4 * SMALL_FRAME_BYTES)
         self.receive_buffer = ReceiveBuffer(min(limits.receive_buffer_bytes, headroom))
-        # Used as an ordered set.
+        # The established connections, oldest first. The dict serves as an ordered set.
         self.connections: dict[Connection, None] = {}
         # The loop time at which each connection's incomplete frame began. The server closes slow senders.
         self.frame_started: dict[Connection, float] = {}
         self.in_burst = False
+        """Whether any connection is in a burst. The end of that burst calls `flush`, so no call needs to be scheduled."""
         self.unflushed: list[Connection] = []
         """The connections that were passed to `flush_later`."""
+        # The connections that were passed to `wake_later`, and whether a call of `_run` is scheduled.
         self._waking: list[Connection] = []
         self._scheduled = False
 
@@ -1233,8 +1317,13 @@ class Hub:
 def describe_bad_length(
     size: int, first_bytes: bytes, max_frame_bytes: int, is_first: bool
 ) -> tuple[CloseReason, str]:
-    """Return why a frame with this length prefix is rejected. `first_bytes` must include the prefix."""
+    """Return the close reason and the log message for a frame whose length prefix `size` is out of range.
+
+    If this is the first frame of the connection (`is_first`), the client may speak another protocol. `first_bytes`,
+    which starts with the prefix, is then checked for TLS and HTTP, so that the message can name the real mistake.
+    """
     if is_first:
+        # The second byte of a TLS record is the major protocol version, which is always 3.
         if first_bytes[0] == _TLS_HANDSHAKE and first_bytes[1] == 3:
             return CloseReason.TLS_ON_PLAIN, (
                 "a TLS client on a listener without TLS: check security.protocol and the port of the client"

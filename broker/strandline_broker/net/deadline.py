@@ -1,4 +1,17 @@
-"""A timer for deadlines that are set thousands of times per second and almost never reached."""
+"""A timer for deadlines that are set thousands of times per second and almost never reached.
+
+A typical use is the timeout of a request to another broker, which is set before each request and cleared after its
+response. Scheduling and cancelling an asyncio timer each time would cost about twenty Python calls.
+
+A `Deadline` instead leaves its timer running when the deadline is postponed or cleared, which then costs only an
+assignment. The timer may therefore fire too early, and checks what to do:
+
+    time 0    set(30)   a timer is scheduled for 30
+    time 1    clear()   the timer keeps running
+    time 2    set(32)   the timer keeps running, because it fires before 32
+    time 30             the timer fires, finds that the deadline is 32, and schedules itself for 32
+    time 32             the timer fires and calls `expired`
+"""
 
 from __future__ import annotations
 
@@ -11,24 +24,21 @@ if TYPE_CHECKING:
 
 
 class Deadline:
-    """Calls `expired` once when the loop's time reaches `at`.
-
-    Scheduling and cancelling an asyncio timer costs about twenty Python calls. This class instead leaves its timer running
-    when the deadline is postponed or cleared. A timer that fires early schedules itself again for the current deadline.
-    """
+    """Calls `expired` once when the loop's time reaches `at`. It can be set again afterwards. Call `close` when done."""
 
     __slots__ = ("_expired", "_loop", "_timer", "_timer_at", "at")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, expired: Callable[[], None]) -> None:
         self._loop = loop
         self._expired = expired
+        # The running timer and the time at which it fires, which is never after `at`. Without a timer, that is infinity.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self.at = inf
         """The deadline in loop time, or infinity if there is none."""
 
     def set(self, at: float) -> None:
-        """Replace the deadline with an earlier or a later one."""
+        """Set the deadline to the loop time `at`. The timer is replaced only if it would fire too late."""
         self.at = at
         if at < self._timer_at:
             if self._timer is not None:
@@ -37,7 +47,7 @@ class Deadline:
             self._timer_at = at
 
     def clear(self) -> None:
-        """Remove the deadline."""
+        """Remove the deadline. The timer keeps running, so that the next `set` can use it."""
         self.at = inf
 
     def close(self) -> None:
@@ -56,4 +66,4 @@ class Deadline:
             self.at = inf
             self._expired()
         else:
-            self.set(self.at)
+            self.set(self.at)  # if the deadline was cleared, `at` is infinite and no timer is scheduled

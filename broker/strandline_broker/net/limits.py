@@ -1,9 +1,20 @@
-"""All limits of the network layer.
+"""The limits that keep clients from exhausting the broker's memory, connections and time.
 
-Reaching a limit applies back-pressure or closes a connection with a logged reason.
+`Limits` holds all values of the network layer. When a limit is reached, the broker either stops reading from a
+connection for a while, or closes it and logs the reason.
 
-`Limits` holds the values. The other classes enforce the limit on connections that have not authenticated yet:
-`UnauthenticatedConnections` has a fixed number of *slots* for them, and new connections wait for a slot in a `LoginQueue`.
+The rest of the module enforces one of them, `max_connections_before_login`. A *login* is a connection's TLS handshake
+and SASL authentication. Any host that can reach the port can begin logins and never finish them, so only a fixed number
+may be in progress. Each of these occupies a *slot* in `UnauthenticatedConnections`. For a new connection, the server
+tries these steps in order:
+
+1. If a slot is free, the connection takes it.
+2. If another login has stalled, that connection is *evicted* (closed), and the new one takes its slot.
+3. The connection waits in the `LoginQueue` until one of the above applies.
+4. If the queue is full too, the connection is rejected.
+
+Eviction keeps idle connections from locking real clients out. Evicting only stalled logins lets those in progress finish
+when many real clients connect at once.
 """
 
 from __future__ import annotations
@@ -100,12 +111,15 @@ class Limits:
 EVICTION_GRACE_S: Final = 2.0
 """How long an unauthenticated connection may be idle before a new one can evict it."""
 MAX_PROTECTION_S: Final = 6.0
-"""How long an active one is protected, in its TLS handshake and again in SASL. A trickle of bytes cannot keep a slot."""
+"""After this time, a connection can be evicted even if it is not idle, so that a trickle of bytes cannot keep a slot. The
+time starts again when the connection moves from its TLS handshake to SASL."""
+# A `LoginQueue` is not notified when a slot becomes free or a login stalls. It checks at this interval, and then admits
+# at most this many connections.
 _ADMISSION_INTERVAL_S: Final = 0.005
 _ADMISSIONS_PER_INTERVAL: Final = 16
 
 
-class _Unauthenticated(NamedTuple):
+class _SlotHolder(NamedTuple):
     """A connection that occupies a slot."""
 
     address: str
@@ -118,18 +132,19 @@ class _Unauthenticated(NamedTuple):
 
 
 class UnauthenticatedConnections:
-    """Limits the connections that are in their TLS handshake or not yet authenticated to `limit`.
+    """Tracks the connections that occupy the `limit` slots for logins, and evicts stalled ones.
 
-    Any host that can reach the port can open such connections, so they get a small share of all connections, and one
-    address may use half of that share. At the limit, a new connection evicts the oldest one that has stalled. Clients and
-    brokers have separate instances, so neither can lock out the other. Any hashable can identify a connection.
+    One address may use at most half of the slots, so that a single host cannot take them all. The server has one
+    instance for clients and one for other brokers, so neither can lock out the other. A connection is identified by any
+    hashable object, because it is only a stream during its TLS handshake.
     """
 
     __slots__ = ("_address_counts", "_entries", "limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self._entries: dict[object, _Unauthenticated] = {}
+        # Ordered from the oldest to the newest, which `make_room` relies on.
+        self._entries: dict[object, _SlotHolder] = {}
         self._address_counts: Counter[str] = Counter()
 
     def __len__(self) -> int:
@@ -140,7 +155,11 @@ class UnauthenticatedConnections:
         return self._address_counts[address] >= max(1, self.limit // 2)
 
     def make_room(self, address: str, now: float) -> bool:
-        """Evict a connection if necessary. Return whether a new connection from `address` can be admitted."""
+        """Return whether a new connection from `address` can have a slot, evicting the oldest stalled one if necessary.
+
+        A connection has stalled if it has been idle for `EVICTION_GRACE_S`, or has held its slot for `MAX_PROTECTION_S`.
+        The slot is not reserved until the caller calls `add`.
+        """
         count = len(self)
         is_address_full = self.is_address_full(address)
         if count < self.limit and not is_address_full:
@@ -167,9 +186,13 @@ class UnauthenticatedConnections:
         close: Callable[[str], None],
         idle_s: Callable[[], float],
     ) -> None:
-        """Track a connection. `close` evicts it, and `idle_s` returns how long the broker has been waiting for it."""
+        """Give a slot to a connection. If it already has one, its age starts again.
+
+        `close` is called with a message for the log if the connection is evicted. `idle_s` returns how long the broker
+        has been waiting for the client to send something.
+        """
         self.forget(connection)
-        self._entries[connection] = _Unauthenticated(address, now, close, idle_s)
+        self._entries[connection] = _SlotHolder(address, now, close, idle_s)
         self._address_counts[address] += 1
 
     def forget(self, connection: object) -> None:
@@ -183,9 +206,10 @@ class UnauthenticatedConnections:
 
 
 class LoginQueue:
-    """New connections that wait, unread, for a slot in `UnauthenticatedConnections`. Addresses are admitted in rotation.
+    """New connections that wait for a slot in `UnauthenticatedConnections`. Nothing is read from them meanwhile.
 
-    The queue holds `capacity` connections, and one address may use half of it.
+    The queue holds `capacity` connections, and one address may use half of it. Addresses take turns, so a host with many
+    waiting connections does not delay a host with one.
     """
 
     def __init__(
@@ -200,7 +224,11 @@ class LoginQueue:
         self._timer: asyncio.TimerHandle | None = None
 
     def admit(self, address: str, start: Callable[[], None]) -> bool:
-        """Call `start` as soon as a slot is free. Return False if the queue is full."""
+        """Call `start` as soon as the connection can have a slot, which may be before this method returns.
+
+        Return False if the queue has no room. `start` is then never called, and the caller must close the connection.
+        """
+        # A new connection must not overtake those that are already waiting.
         if self._count == 0:
             has_slot = self._slots.make_room(address, self._loop.time())
             if has_slot:

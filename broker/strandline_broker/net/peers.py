@@ -1,26 +1,32 @@
-"""Outgoing connections to other brokers, authenticated with the shared inter-broker token.
+"""Opens connections to other brokers (*peers*) and sends requests over them, for example a follower's fetches.
 
-A connection uses the Kafka protocol: SaslHandshake v1, then SCRAM-SHA-256 over SaslAuthenticate v2 with the token as the
-password. The token is never sent, a server that does not know it is rejected, and a recorded exchange cannot be replayed.
-If the other broker announces a certificate, the connection is encrypted first (`authentication.peer_tls`).
+    connection = await peers.connect(host, port, certificate)
+    response_body = await connection.request(api_key, version, request_body)
 
-The operator and `strandline dev` generate tokens of 256 random bits. Key stretching adds nothing to these, so the server
-uses SCRAM's minimum of 4,096 iterations. Key derivation takes 2 ms in a thread and happens once per peer, because a server
-keeps its salt until it restarts.
+Callers depend only on the `Peers` and `PeerConnection` protocols, so that a simulator can replace the sockets.
+`SocketPeers` and `SocketPeerConnection` are the real implementations. All code here runs on the event loop's thread.
 
-A connection has at most one request in flight:
+**Connecting** takes three steps:
+
+1. Open a TCP connection.
+2. If the peer announces a certificate in its Kubernetes Lease, start TLS, and check that the peer presents exactly that
+   certificate (see `authentication.peer_tls`).
+3. Authenticate with the *token*, a secret that all brokers of the cluster share. This is Kafka's SASL exchange
+   (SaslHandshake v1, SaslAuthenticate v2) with SCRAM-SHA-256 and the token as the password. With SCRAM, the token is
+   never sent, a server that does not know it is rejected, and a recorded exchange cannot be replayed.
+
+SCRAM derives its keys with many hash iterations, to protect weak passwords. The operator and `strandline dev` generate
+tokens of 256 random bits, which need no such protection, so the server uses the minimum of 4,096 iterations. The
+derivation takes 2 ms in a thread. It happens once per peer, because a server keeps its salt until it restarts.
+
+**Requests.** A connection has at most one request in flight, and is in one of these states:
 
     IDLE      no request is in flight; any received data closes the connection
     WAITING   the request is being sent or the response is awaited, for at most `request_timeout_s` in total
-    CLOSED    final; the reason is that of the first failure
+    CLOSED    final; later requests fail with the reason of the first failure
 
-The reader stays registered throughout, so a request needs no selector change and a disconnect is noticed even when idle.
-
-Each connection reuses one response buffer, because the page faults of fresh megabytes cost more than receiving the data.
-The buffer grows in powers of two, and shrinks after 100 consecutive responses that needed at most a quarter of it.
-
-Replication depends only on the `Peers` and `PeerConnection` protocols, so that a simulator can replace the sockets.
-All code here runs on the event loop's thread.
+The socket is watched for reading in both open states. A request thus needs no change of the selector, and a disconnect
+is noticed even while the connection is idle.
 """
 
 from __future__ import annotations
@@ -60,23 +66,33 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SMALLEST_BYTES: Final = 64 * 1024
+"""The initial size of a `ResponseBuffer`, below which it never shrinks."""
 RESPONSES_TO_SHRINK: Final = 100
+"""A `ResponseBuffer` checks after this many responses whether it is larger than they needed."""
+# Every request and response starts with its length.
 _PREFIX_BYTES: Final = 4
+# Packs the start of a request: length, API key, API version and correlation id.
 _pack_header = struct.Struct(">ihhi").pack
-_HEADER_BYTES = 8  # of the frame: key, version, correlation id
-_BODY_WITHOUT_TAGS = 8  # a response body starts after the length and the correlation id
+# The size of the last three of those fields. The length does not count itself.
+_HEADER_BYTES = 8
+# The offset after the length and the correlation id of a response. The body follows, or first the header's tagged fields.
+_RESPONSE_HEADER_END = 8
 _unpack_int32 = INT32.unpack_from
 # A large response gets several recv calls per loop iteration, but not so many that other connections starve.
 _RECVS_PER_WAKEUP = range(8)
+# Correlation ids wrap around, so that they fit a signed 32-bit field.
 _CORRELATION_ID_MASK = 0x7FFFFFFF
 
-# Applies until the server is authenticated.
+# The response limit until the server has authenticated itself, so that an unknown server cannot make us allocate much.
 _MAX_AUTH_RESPONSE_BYTES = 16 * 1024
-# Kafka's maximum, which costs 7 ms of CPU. A server that demands more is not a Strandline broker.
+# The most SCRAM iterations that a server may demand. This is Kafka's maximum, which costs 7 ms of CPU. A server that
+# demands more is not a Strandline broker.
 _MAX_ITERATIONS = 16_384
+# How many derived SCRAM keys are kept. Each restart of a peer brings a new salt, so the oldest keys are dropped.
 _MAX_CACHED_KEYS = 64
-# The fraction of the session lifetime after which a connection reauthenticates.
+# A connection authenticates again after a random fraction of its session's lifetime, chosen from this range.
 _REAUTHENTICATE_AFTER = (0.7, 0.9)
+# A peer's error message is cut to this length before it is quoted in ours.
 _MAX_MESSAGE_CHARACTERS = 200
 
 
@@ -124,7 +140,7 @@ class PeerTls(Protocol):
         ...
 
     def refresh_leases(self) -> None:
-        """Handle a mismatch: a broker's certificate is not the announced one, or the broker does not know ours."""
+        """Request up-to-date Leases, because a peer's certificate did not match and the cached Lease may be stale."""
         ...
 
 
@@ -145,12 +161,16 @@ class SocketPeers:
         tls: PeerTls | None = None,
         on_rejected: Callable[[], None] = lambda: None,
     ) -> None:
-        """`tokens` returns the valid tokens, newest first; there are two after a rotation. `executor` derives keys.
+        """Configure the connections that `connect` opens.
 
-        `client_id` appears in the peers' logs. `connect_timeout_s` covers connecting and authentication, and
-        `request_timeout_s` covers a request and its response. A response above `max_response_bytes` closes its connection.
-        Without `tls`, connections are never encrypted, even if the peer announces a certificate. `on_rejected` is called
-        when a peer accepts none of the tokens.
+        - `tokens` returns the valid tokens, newest first. There are two after the token has been rotated.
+        - `client_id` names this broker in the peers' logs.
+        - `executor` runs the derivation of SCRAM keys, which would block the event loop.
+        - `connect_timeout_s` covers connecting and authentication, and `request_timeout_s` one request with its
+          response.
+        - A response above `max_response_bytes` closes its connection.
+        - Without `tls`, connections are never encrypted, even if the peer announces a certificate.
+        - `on_rejected` is called when a peer accepts none of the tokens.
         """
         self._on_rejected = on_rejected
         self._network = network
@@ -164,7 +184,7 @@ class SocketPeers:
         self._tls = tls
         self._scratch: TlsScratch | None = None
         # By token, salt and iterations.
-        self._keys: dict[tuple[str, bytes, int], ClientKeys] = {}
+        self._cached_keys: dict[tuple[str, bytes, int], ClientKeys] = {}
 
     async def connect(self, host: str, port: int, certificate: str = "") -> SocketPeerConnection:
         """See `Peers.connect`."""
@@ -194,6 +214,7 @@ class SocketPeers:
     async def _connect_with_token(
         self, token: str, name: str, host: str, port: int, certificate: str
     ) -> SocketPeerConnection:
+        """Open a connection and authenticate it with one token. On any failure or cancellation, the socket is closed."""
         stream: Stream = await self._network.connect(host, port)
         if certificate and self._tls is not None:
             stream = await self._encrypt(self._tls, name, host, stream, certificate)
@@ -224,6 +245,7 @@ class SocketPeers:
         except BaseException:
             connection.close()
             raise
+        # The peer has proved that it knows the token, so it may now send responses of full size.
         connection.reauthenticate = reauthenticate
         connection.max_response_bytes = self._max_response_bytes
         return connection
@@ -258,6 +280,7 @@ class SocketPeers:
         return stream
 
     async def _authenticate(self, name: str, connection: SocketPeerConnection, token: str) -> None:
+        """Call `_log_in`, and turn a malformed response or a failed SCRAM check into PeerError."""
         # Imported lazily, so that a broker without peers does not load the cryptography modules.
         from strandline_broker.security.scram import ScramRejected
 
@@ -294,15 +317,15 @@ class SocketPeers:
         from strandline_broker.security.users import BROKER_MECHANISM
 
         cache_key = (token, salt, iterations)
-        if cache_key in self._keys:
-            return self._keys[cache_key]
+        if cache_key in self._cached_keys:
+            return self._cached_keys[cache_key]
         keys = await asyncio.get_running_loop().run_in_executor(
             self._executor, derive_client_keys, BROKER_MECHANISM, token, salt, iterations
         )
-        if len(self._keys) >= _MAX_CACHED_KEYS:
-            oldest = next(iter(self._keys))
-            del self._keys[oldest]
-        self._keys[cache_key] = keys
+        if len(self._cached_keys) >= _MAX_CACHED_KEYS:
+            oldest = next(iter(self._cached_keys))
+            del self._cached_keys[oldest]
+        self._cached_keys[cache_key] = keys
         return keys
 
 
@@ -368,7 +391,11 @@ class SocketPeerConnection:
         max_response_bytes: int,
         buffer_bytes: int,
     ) -> None:
-        """`name` appears in errors. `max_response_bytes` is the current response limit and `buffer_bytes` its ceiling."""
+        """Take over a connected stream. `name` identifies the peer in error messages.
+
+        `max_response_bytes` is the response limit for now, which the caller raises after authentication. `buffer_bytes`
+        is a second, fixed limit, above which the response buffer never accepts a response.
+        """
         self.max_response_bytes = max_response_bytes
         self._stream = stream
         self._name = name
@@ -378,7 +405,8 @@ class SocketPeerConnection:
         self._deadline = Deadline(self._loop, self._on_timeout)
         self._response = ResponseBuffer(buffer_bytes)
         self._correlation_id = 0
-        # The key and version of the last request, the end of its header, and the header version of its response.
+        # A connection mostly repeats one kind of request, so `_select_api` caches what depends only on the API key and
+        # version in `_api`: the bytes of the request header after the correlation id, and the response's header version.
         self._api = (-1, -1)
         self._header_tail = b""
         self._response_header_version = 0
@@ -402,7 +430,8 @@ class SocketPeerConnection:
     async def request(self, api_key: int, version: int, body: bytes) -> memoryview:
         """See `PeerConnection.request`."""
         if self.reauthenticate is not None and self._loop.time() >= self.reauthenticate_at:
-            self.reauthenticate_at = float("inf")  # reauthentication calls this method recursively
+            # Reauthentication sends its own requests through this method, and those must not trigger it again.
+            self.reauthenticate_at = float("inf")
             await self.reauthenticate()
         if self._failure is not None:
             raise PeerError(str(self._failure))
@@ -422,6 +451,7 @@ class SocketPeerConnection:
             self._send()
             return await waiter
         except asyncio.CancelledError:
+            # The request may be half sent, or its response may still arrive, so the stream cannot be used again.
             self._fail("a request was cancelled")
             raise
         finally:
@@ -477,6 +507,7 @@ class SocketPeerConnection:
             self._fail_unexpectedly(error)
 
     def _receive(self) -> None:
+        """Read what has arrived, and pass the response to the waiting `request` once it is complete."""
         response = self._response
         waiter = self._waiter
         if waiter is None or waiter.done():
@@ -514,13 +545,13 @@ class SocketPeerConnection:
                 f"received a response to request {correlation_id}, expected {self._correlation_id}"
             )
         if not self._response_header_version:
-            return frame[_BODY_WITHOUT_TAGS:]
-        if len(frame) == _BODY_WITHOUT_TAGS:
+            return frame[_RESPONSE_HEADER_END:]
+        if len(frame) == _RESPONSE_HEADER_END:
             raise DecodeError("received a response with a truncated header")
-        if frame[_BODY_WITHOUT_TAGS] == 0:  # no tagged fields
-            return frame[_BODY_WITHOUT_TAGS + 1 :]
+        if frame[_RESPONSE_HEADER_END] == 0:  # no tagged fields
+            return frame[_RESPONSE_HEADER_END + 1 :]
         try:
-            return frame[skip_tagged_fields(frame, _BODY_WITHOUT_TAGS) :]
+            return frame[skip_tagged_fields(frame, _RESPONSE_HEADER_END) :]
         except IndexError as error:
             raise DecodeError(f"malformed response header: {error}") from error
 
@@ -536,6 +567,7 @@ class SocketPeerConnection:
         self._fail(f"{type(error).__name__}: {error}")
 
     def _fail(self, reason: str) -> None:
+        """Close the connection and fail the request in flight, if any. Only the first reason is kept."""
         if self._failure is not None:
             return
         self._failure = PeerError(f"{self._name}: {reason}")
@@ -555,15 +587,23 @@ def _receive_failure(error: OSError) -> str:
 
 
 class ResponseBuffer:
-    """Bytes [0, `end`) of `view` were received. `need` is the response size with its length prefix, or 0 if unknown."""
+    """The buffer into which one connection receives its responses, one at a time.
 
-    __slots__ = ("_largest", "_limit", "_responses", "end", "need", "view")
+    For each response, call `begin`, and then receive into `room` and call `received` until it is `complete`. The bytes
+    received so far are `view[:end]`. `need` is the size of the response with its length prefix, or 0 until the prefix
+    has arrived.
+
+    The memory is reused, because the page faults of fresh megabytes cost more than receiving the data. It grows in
+    powers of two, and shrinks after `RESPONSES_TO_SHRINK` responses that all needed at most a quarter of it.
+    """
+
+    __slots__ = ("_largest_response_bytes", "_limit", "_response_count", "end", "need", "view")
 
     def __init__(self, max_response_bytes: int) -> None:
         self._limit = max_response_bytes
         # The number of responses since the buffer last had a chance to shrink, and the size of the largest of them.
-        self._responses = 0
-        self._largest = 0
+        self._response_count = 0
+        self._largest_response_bytes = 0
         self.view = _allocate(SMALLEST_BYTES)
         self.end = 0
         self.need = 0
@@ -581,18 +621,18 @@ class ResponseBuffer:
     def begin(self) -> None:
         """Prepare for the next response. Views of the previous response become invalid."""
         if self.need:
-            if self.need > self._largest:
-                self._largest = self.need
-            self._responses += 1
-            if self._responses >= RESPONSES_TO_SHRINK:
+            if self.need > self._largest_response_bytes:
+                self._largest_response_bytes = self.need
+            self._response_count += 1
+            if self._response_count >= RESPONSES_TO_SHRINK:
                 self._shrink_if_oversized()
         self.end = self.need = 0
 
     def _shrink_if_oversized(self) -> None:
         """Shrink the buffer if the recent responses needed at most a quarter of it, and start counting again."""
-        if len(self.view) > SMALLEST_BYTES and self._largest * 4 <= len(self.view):
-            self.view = _allocate(_capacity_for(self._largest))
-        self._responses = self._largest = 0
+        if len(self.view) > SMALLEST_BYTES and self._largest_response_bytes * 4 <= len(self.view):
+            self.view = _allocate(_capacity_for(self._largest_response_bytes))
+        self._response_count = self._largest_response_bytes = 0
 
     def room(self) -> memoryview:
         """Return the view to receive into. It is never empty while the response is incomplete."""
@@ -608,6 +648,7 @@ class ResponseBuffer:
             if self.end < _PREFIX_BYTES:
                 return
             (size,) = _unpack_int32(self.view, 0)
+            # The shortest response consists of a correlation id, which has the same size as the prefix.
             if not _PREFIX_BYTES <= size <= limit or size > self._limit:
                 raise DecodeError(
                     f"invalid response size of {size} bytes; the limit is {min(limit, self._limit)}"

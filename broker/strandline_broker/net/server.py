@@ -1,15 +1,19 @@
-"""Listeners: connection admission, timeouts and graceful shutdown.
+"""Accepts the connections of all listeners, enforces their timeouts, and closes them gracefully at shutdown.
 
-One `Server` accepts the connections of all listeners, completes their TLS handshakes and passes them to one request
-handler. Connections have no timers of their own. Periodic checks find the idle, slow and drained ones, so timeouts cost
-nothing per request.
+The broker creates one `Server` with one request handler, and calls `Server.open` for each listener. The network delivers
+each accepted socket as a `Stream`. The stream passes these stages, skipping those that do not apply, and then becomes a
+`Connection` (see `net.connection`), which reads requests:
 
-An accepted stream passes these stages before it becomes a `Connection`, and skips those that do not apply:
-
-1. The connection limits reject it or count it (`_accepted`).
-2. It waits in `_delayed` if connections arrive faster than the connection creation rate.
-3. On a listener with TLS or SASL, it waits in `_queued` for one of the slots for unauthenticated connections.
+1. `_on_accepted` rejects the stream if there are too many client connections, in total or from its address.
+2. The stream waits in `_delayed` if clients connect faster than the connection creation rate allows.
+3. On a listener with TLS or SASL, it waits in `_queued` until its *login* (TLS handshake and authentication) may begin.
+   Only a limited number of logins can be in progress, as `net.limits` explains.
 4. It is in `_handshakes` during its TLS handshake.
+
+A stream that fails at any stage is closed by `_reject`.
+
+An established connection has no timer for its timeouts, because resetting a timer would add to the cost of every
+request. Periodic checks instead find the connections that are idle, too slow, or overdue for closing.
 """
 
 from __future__ import annotations
@@ -42,7 +46,9 @@ from strandline_broker.security.principals import principal_of
 
 logger = logging.getLogger(__name__)
 
+# No periodic check runs more often than this, however short the configured timeouts are.
 _MIN_TICK_S = 0.05
+# How often the pools free the cached request buffers that they have not needed.
 _TRIM_INTERVAL_S = 10.0
 
 
@@ -64,7 +70,7 @@ class ListenerConfig:
 
 @dataclass(slots=True)
 class _OpenListener:
-    """An open listener."""
+    """A listener that `Server.open` has registered, with what is needed to set up its connections. See `ListenerConfig`."""
 
     listener: Listener
     tls: TlsSource | None
@@ -97,7 +103,9 @@ class Server:
         self.metrics = metrics or NetMetrics()
         self._network = network
         self._loop = asyncio.get_running_loop()
-        self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit, reload)
+        self._hub = Hub(
+            self._loop, handler, self.limits, self.metrics, self._on_connection_closed, audit, reload
+        )
         self.turns = self._hub.turns
         self.outcomes = self._hub.outcomes
         self._listeners: dict[str, _OpenListener] = {}
@@ -106,23 +114,28 @@ class Server:
         self._delayed: dict[Stream, _TimedStream] = {}
         # The loop time from which the connection creation rate allows the next connection.
         self._next_rate_slot_at = 0.0
-        # The streams in `_login_queues`. No file descriptors are reserved for a queue on the inter-broker listener.
+        # The streams that wait in `_login_queues`. The queues hold only callbacks, so shutdown finds the streams here.
         self._queued: dict[Stream, Listener] = {}
+        # One queue for client listeners (False) and one for the inter-broker listener (True). Each waiting stream uses a
+        # file descriptor, and none are reserved for the inter-broker queue, so that queue has no capacity.
         self._login_queues = {
             internal: LoginQueue(self._loop, slots, capacity=0 if internal else 2 * slots.limit)
             for internal, slots in self._hub.unauthenticated.items()
         }
+        # The buffers that all TLS streams share. They are allocated for the first TLS connection.
         self._scratch: TlsScratch | None = None
         # Open client connections including handshakes, in total and per address.
         self._client_count = 0
         self._address_counts: dict[str, int] = {}
         self._stopping = False
+        # Set during shutdown, when the last connection has closed or the grace period is over. `close` waits for it.
         self._all_closed = asyncio.Event()
         self._tickers = self._start_periodic_checks()
 
     def _start_periodic_checks(self) -> list[Ticker]:
         limits = self.limits
-        # Each interval is a quarter of a timeout, in seconds, so that the timeout is not enforced much too late.
+        # Check four times per timeout, so that it is not enforced much too late. Dividing by 4000 also converts to
+        # seconds.
         frame_check_s = min(limits.frame_timeout_ms, limits.slow_frame_grace_ms) / 4000
         time_check_s = min(limits.idle_timeout_ms, limits.half_close_timeout_ms) / 4000
         return [
@@ -141,7 +154,11 @@ class Server:
         return frozenset(self._hub.connections)
 
     def newest_client_at(self, name: str) -> float:
-        """Return the loop time at which a listener's newest served connection was opened, or minus infinity."""
+        """Return the loop time at which the newest successfully admitted client connected to the listener `name`.
+
+        The caller uses this to tell a broken listener from a few misconfigured clients. Both open and closed connections
+        count. The result is minus infinity if the listener has never admitted a client.
+        """
         newest = self.outcomes.admitted_at.get(name, -math.inf)
         for connection in reversed(self._hub.connections):
             if connection.listener.name == name and connection.is_served:
@@ -161,7 +178,7 @@ class Server:
             entry.socket = await self._network.listen(
                 config.host,
                 config.port,
-                lambda stream: self._accepted(entry, stream),
+                lambda stream: self._on_accepted(entry, stream),
                 failed=self._accept_failed,
             )
         except BaseException:
@@ -183,7 +200,8 @@ class Server:
         hint = "; raise the limit of open files (ulimit -n)" if error.errno == errno.EMFILE else ""
         self._hub.log.log(logging.ERROR, "accept", f"cannot accept connections: {error}{hint}")
 
-    def _accepted(self, entry: _OpenListener, stream: Stream) -> None:
+    def _on_accepted(self, entry: _OpenListener, stream: Stream) -> None:
+        """Apply the connection limits to a new stream, and count it as open. The inter-broker listener is not limited."""
         listener = entry.listener
         self.metrics.connections_accepted += 1
         if self._stopping:
@@ -207,24 +225,27 @@ class Server:
         self.metrics.connections_open += 1
         self.metrics.open_by_listener[listener.name] += 1
         if delay_s:
-            timer = self._loop.call_later(delay_s, self._begin_later, entry, stream)
+            timer = self._loop.call_later(delay_s, self._end_delay, entry, stream)
             self._delayed[stream] = _TimedStream(listener, timer)
         else:
-            self._begin(entry, stream)
+            self._serve_or_queue_login(entry, stream)
 
     def _reserve_rate_slot(self) -> float:
-        """Reserve a slot under the connection rate limit and return how long the new connection must wait for it."""
+        """Return how long a new connection must wait to stay within the connection creation rate.
+
+        At 1,000 connections per second, for example, each connection reserves a start time 1 ms after the previous one.
+        """
         now = self._loop.time()
-        # Unused slots of the last second allow a burst.
+        # Start times may lie up to a second in the past. After a quiet second, that many connections need not wait.
         slot_at = max(now - 1.0, self._next_rate_slot_at)
         self._next_rate_slot_at = slot_at + 1 / self.limits.max_connection_creation_rate
         return max(0.0, slot_at - now)
 
-    def _begin_later(self, entry: _OpenListener, stream: Stream) -> None:
+    def _end_delay(self, entry: _OpenListener, stream: Stream) -> None:
         del self._delayed[stream]
-        self._begin(entry, stream)
+        self._serve_or_queue_login(entry, stream)
 
-    def _begin(self, entry: _OpenListener, stream: Stream) -> None:
+    def _serve_or_queue_login(self, entry: _OpenListener, stream: Stream) -> None:
         """Serve a stream at once if its listener has neither TLS nor SASL. Otherwise, queue it for its login."""
         listener = entry.listener
         if entry.tls is None and entry.connected is None:
@@ -247,6 +268,7 @@ class Server:
             self._start_handshake(entry, entry.tls, stream)
 
     def _serve(self, entry: _OpenListener, connection: Connection) -> None:
+        """Register a connection and start reading. The listener's callback may first require authentication."""
         self._hub.connections[connection] = None
         if entry.connected is not None:
             entry.connected(connection)
@@ -271,16 +293,17 @@ class Server:
         """
         stream.close()
         if counted:
-            self._uncount(listener, stream.peer)
+            self._remove_from_counts(listener, stream.peer)
         self.metrics.closed[kind] += 1
-        is_silent = isinstance(stream, TlsStream) and not stream.has_received  # as in a port scan
+        # A TLS connection on which nothing was ever sent, as in a port scan, says nothing about the listener's health.
+        is_silent = isinstance(stream, TlsStream) and not stream.has_received
         if not listener.internal and not is_silent:
             self.outcomes.record_failure(listener.name, kind, detail)
         level = logging.DEBUG if kind is CloseReason.SHUTDOWN else logging.WARNING
         host, port = stream.peer
         self._hub.log.log(level, kind, f"rejected {host}:{port} on listener {listener.name}: {text}")
 
-    def _uncount(self, listener: Listener, peer: Address) -> None:
+    def _remove_from_counts(self, listener: Listener, peer: Address) -> None:
         if not listener.internal:
             self._client_count -= 1
             address = peer[0]
@@ -290,16 +313,21 @@ class Server:
         self.metrics.connections_open -= 1
         self.metrics.open_by_listener[listener.name] -= 1
 
-    def _removed(self, connection: Connection) -> None:
+    def _on_connection_closed(self, connection: Connection) -> None:
         """Remove a closed connection from the counts. The connection calls this through the hub."""
         self._hub.connections.pop(connection, None)
-        self._uncount(connection.listener, connection.peer)
+        self._remove_from_counts(connection.listener, connection.peer)
         if self._stopping and not self._hub.connections:
             self._all_closed.set()
 
     # --- TLS ------------------------------------------------------------------------------------------------
 
     def _start_handshake(self, entry: _OpenListener, tls: TlsSource, raw: Stream) -> None:
+        """Begin the TLS handshake of a stream that has a login slot.
+
+        The handshake ends in one of three callbacks: `on_done` when it succeeds or fails, `on_timeout` when it takes too
+        long, or `on_eviction` when it has stalled and a new connection needs its slot.
+        """
         listener = entry.listener
         if self._scratch is None:
             self._scratch = TlsScratch()
@@ -346,6 +374,8 @@ class Server:
                     listener, stream, text, detail, is_authentication=is_certificate_failure(error)
                 )
             elif tls.accepts_plain:
+                # The client does not use TLS, which this listener allows. Its first byte was only peeked at, so the raw
+                # stream still has the whole request.
                 self._serve(entry, Connection(self._hub, raw, replace(listener, tls=False)))
             else:
                 self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
@@ -371,6 +401,10 @@ class Server:
     def _fail_handshake(
         self, listener: Listener, stream: Stream, text: str, detail: str, *, is_authentication: bool
     ) -> None:
+        """Reject a stream whose TLS handshake has failed.
+
+        `is_authentication` means that the client's certificate was the cause, which is also recorded in the audit log.
+        """
         if is_authentication and self._hub.audit is not None:
             actor = Actor("User:ANONYMOUS", stream.peer, listener.name, None)
             self._hub.audit.record_failed_authentication(actor, "TLS", text)
@@ -438,7 +472,10 @@ class Server:
     # --- shutdown -------------------------------------------------------------------------------------------
 
     async def close(self, grace_ms: int = 5_000) -> None:
-        """Stop accepting and reading, send outstanding responses for up to `grace_ms`, then close all connections."""
+        """Stop accepting and reading, send outstanding responses for up to `grace_ms`, then close all connections.
+
+        A second call waits until the first has finished.
+        """
         if self._stopping:
             await self._all_closed.wait()
             return
@@ -451,6 +488,7 @@ class Server:
         self._reject_unserved_streams()
         for connection in list(self._hub.connections):
             connection.drain(grace_ms / 1000, CloseReason.SHUTDOWN, "the broker is shutting down")
+        # A closing connection can have an earlier deadline than the grace period, and the regular checks have stopped.
         drain_check = Ticker(self._loop, _MIN_TICK_S, self._check_times)
         try:
             if self._hub.connections:
@@ -489,6 +527,7 @@ class Ticker:
         self._timer: asyncio.TimerHandle | None = loop.call_later(interval_s, self._tick)
 
     def _tick(self) -> None:
+        # Schedule the next tick first, so that the callback can cancel it with `stop`.
         self._timer = self._loop.call_later(self._interval_s, self._tick)
         try:
             self._callback()

@@ -1,10 +1,15 @@
-"""TLS as a `Stream` that wraps another `Stream`, with certificates that reload without a restart.
+"""Encrypts connections with TLS, and reloads certificates without a restart.
 
-Connections use the same code with and without TLS. Ciphertext passes through memory BIOs, so one recv reads many records
-and the amount of unsent ciphertext is limited. File ranges are read into one reusable buffer and encrypted from there.
-Outgoing connections also use `TlsStream`, with `server_hostname`.
+`TlsStream` wraps a plain `Stream` (the *raw* stream) and has the same interface, so the code that reads requests and
+sends responses is the same with and without TLS. It serves both accepted connections and outgoing connections to other
+brokers.
 
-A `ReloadingContext` applies changed certificate files to new connections. Established connections are unaffected.
+TLS transmits data in encrypted *records* of at most 16 KiB, which are unrelated to Kafka's records. OpenSSL is not given
+the socket. It works on two memory buffers, which it calls *BIOs*, and `TlsStream` moves the bytes between these and the
+socket. One recv call can thus fetch many TLS records, and the amount of unsent ciphertext stays limited.
+
+A listener gets its certificate from a `TlsSource`. `ReloadingContext` is the source for certificates in files. When the
+files change, new connections use the new certificate, and established connections are unaffected.
 """
 
 from __future__ import annotations
@@ -25,15 +30,17 @@ from strandline_broker.seams.network import Address, Stream
 # Plaintext encrypted per call, which also limits the unsent ciphertext. It is below malloc's mmap threshold of
 # 128 KiB, so the memory is not mapped and unmapped each time.
 _CHUNK_BYTES = 64 * 1024
+# The most ciphertext that one recv call reads.
 _RECEIVE_BYTES = 256 * 1024
 _NOTHING = memoryview(b"")
 
 
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
-    """The PEM files of a listener. With `client_ca_path`, clients must present a certificate signed by that CA.
+    """The PEM files of a listener's certificate chain and private key, and how the listener verifies clients.
 
-    Without `client_required`, a client may omit its certificate, but an untrusted certificate is still rejected.
+    With `client_ca_path`, clients must present a certificate that is signed by a CA in that file. If `client_required`
+    is False, a client may also present none, but an untrusted certificate is still rejected.
     """
 
     cert_path: str
@@ -44,7 +51,11 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True)
 class LoadedFiles:
-    """The PEM certificates that a listener uses. The files may have been replaced by unusable ones since."""
+    """The contents of the PEM files from which a listener's current context was built.
+
+    The files themselves may since have been replaced by unusable ones, so only this copy tells what clients see.
+    `client_cas` is empty if the listener does not verify clients.
+    """
 
     chain: bytes
     client_cas: bytes
@@ -155,7 +166,11 @@ def is_certificate_failure(error: OSError) -> bool:
 
 
 class TlsScratch:
-    """Buffers that all TLS streams of a loop share, for received ciphertext and for file contents."""
+    """Temporary buffers that all TLS streams of an event loop share, so that no stream needs its own.
+
+    `received` holds ciphertext on its way from the socket to OpenSSL, and `sending` holds a piece of a file on its way
+    to OpenSSL. Sharing is safe because a stream is done with a buffer before its method returns.
+    """
 
     __slots__ = ("received", "sending")
 
@@ -171,6 +186,12 @@ class TlsStream:
 
         raw stream -> `_incoming` -> OpenSSL -> `recv_into`
         `send` -> OpenSSL -> `_outgoing` -> `_unsent_ciphertext` -> raw stream
+
+    The selector knows only the raw stream, so this class makes up for two things that it cannot see. Data that is
+    already buffered here does not make the socket readable, so `_schedule_read` calls the reader for it. And ciphertext
+    may remain after `send` has accepted the plaintext, so `_flush` watches the socket until that is sent too.
+
+    With `server_hostname`, the stream is the client side of the connection. Without it, it is the server side.
     """
 
     __slots__ = (
@@ -178,10 +199,10 @@ class TlsStream:
         "_handshake_done",
         "_idle_since",
         "_incoming",
-        "_is_drained",
         "_is_handshake_started",
         "_is_watching_writable",
         "_loop",
+        "_needs_ciphertext",
         "_outgoing",
         "_raw",
         "_reader",
@@ -214,6 +235,7 @@ class TlsStream:
             self._incoming, self._outgoing, server_side=self._server_side, server_hostname=server_hostname
         )
         self._unsent_ciphertext = _NOTHING  # records that the socket has not accepted yet
+        # The callbacks that the user of this stream has registered.
         self._reader: Callable[[], None] | None = None
         self._writer: Callable[[], None] | None = None
         # The callback of a handshake in progress, or None before and after the handshake.
@@ -222,8 +244,9 @@ class TlsStream:
         self._is_handshake_started = False
         # When the last step of the handshake ran, or None while the next one waits for its turn.
         self._idle_since: float | None = loop.time()
-        # Whether `recv_into` has returned all that was received. OpenSSL would report that with a costly exception.
-        self._is_drained = False
+        # True if `recv_into` has returned everything that was received, so the next call must read the socket first.
+        # Asking OpenSSL would give the same answer, but through a costly exception.
+        self._needs_ciphertext = False
         self._is_watching_writable = False
         self._closed = False
         self.peer: Address = raw.peer
@@ -265,10 +288,13 @@ class TlsStream:
         *,
         internal: bool,
     ) -> None:
-        """Like `handshake`, for the server side. Each step takes a turn.
+        """Like `handshake`, but for the server side, where each step waits for its turn if the event loop is busy.
 
-        `restart_deadlines` is called if the first step has waited for its turn. With a long queue, each handshake would
-        otherwise expire just after that costly step, and none would finish.
+        Handshakes cost much CPU time, so they are scheduled by `net.turns`. `internal` selects the time share of the
+        inter-broker listener instead of that of the client listeners.
+
+        `restart_deadlines` is called if the first step had to wait. In a long queue, the wait would otherwise use up the
+        timeout. Each handshake would then expire just after its most costly step, and none would finish.
         """
         self._handshake_done = done
         self._raw.set_reader(lambda: self._on_handshake_readable(restart_deadlines, turns, internal=internal))
@@ -288,6 +314,8 @@ class TlsStream:
                 self.handshake_in_turns(self._handshake_done, restart_deadlines, turns, internal=internal)
 
         if turns.is_contended:
+            # The client is now waiting for the broker, so it must not count as idle. The socket stays readable until the
+            # turn comes, so remove the reader, or it would be called in every pass of the loop.
             self._idle_since = None
             self._raw.set_reader(None)
             shares = turns.logins if self._is_handshake_started else turns.hellos
@@ -337,7 +365,10 @@ class TlsStream:
     # --- reading --------------------------------------------------------------------------------------------
 
     def _receive_ciphertext(self) -> None:
-        """Move received ciphertext into the BIO. Raises BlockingIOError when there is none."""
+        """Read from the socket into `_incoming`. Raises BlockingIOError if there is nothing to read.
+
+        Raises NotTlsError if a client's first byte is not the start of a TLS handshake.
+        """
         if not self._is_handshake_started and self._server_side:
             # Only peek, because a plaintext connection may continue on the raw stream.
             first = self._raw.peek()
@@ -358,18 +389,19 @@ class TlsStream:
         raise RuntimeError("TLS within TLS")
 
     def recv_into(self, buffer: memoryview, /) -> int:
-        """See `Stream.recv_into`; fills `buffer` from several records."""
-        if self._is_drained:
+        """Decrypt as many TLS records as are available and fit into `buffer`. See `Stream.recv_into`."""
+        if self._needs_ciphertext:
             self._receive_ciphertext()
-            self._is_drained = False
+            self._needs_ciphertext = False
         room = len(buffer)
         filled = 0
         while filled < room:
             try:
                 received: int = self._ssl.read(room - filled, buffer[filled:])  # type: ignore[assignment]  # bytes when given no buffer
             except ssl.SSLWantReadError:
+                # OpenSSL has no complete record left. What it has read may have required a reply, for example to a key
+                # update. Send that now, and give up on a peer that lets such replies pile up in our memory.
                 if self._outgoing.pending:
-                    # Reading produced a reply, for example to a key update. Unread replies must not pile up.
                     is_flushed = self._flush()
                     if not is_flushed and self._outgoing.pending > _RECEIVE_BYTES:
                         raise OSError("the peer sends TLS messages without reading the replies") from None
@@ -387,8 +419,9 @@ class TlsStream:
             # A read that leaves room has consumed its whole record, so OpenSSL holds no more plaintext. If a reply is
             # pending, the loop continues, and the handler of SSLWantReadError sends it.
             if filled < room and not self._incoming.pending and not self._outgoing.pending:
-                self._is_drained = True
+                self._needs_ciphertext = True
                 return filled
+        # The buffer is full, and more data may be waiting here.
         if self._ssl.pending() or self._incoming.pending:
             self._schedule_read()
         return filled
@@ -431,7 +464,7 @@ class TlsStream:
         return _CHUNK_BYTES - room
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:
-        """See `Stream.sendfile`. Reads and encrypts at most one chunk."""
+        """See `Stream.sendfile`. The kernel cannot encrypt the file, so this reads and sends at most one chunk."""
         if len(self._unsent_ciphertext) and not self._flush():
             raise BlockingIOError
         buffer = self._scratch.sending[: min(count, _CHUNK_BYTES)]
@@ -455,14 +488,14 @@ class TlsStream:
             try:
                 sent = self._raw.send((self._unsent_ciphertext,))
             except (BlockingIOError, InterruptedError):
-                self._watch(writable=True)
+                self._watch_raw_stream(writable=True)
                 return False
             self._unsent_ciphertext = self._unsent_ciphertext[sent:]
         if self._writer is None:
-            self._watch(writable=False)
+            self._watch_raw_stream(writable=False)
         return True
 
-    def _watch(self, *, writable: bool) -> None:
+    def _watch_raw_stream(self, *, writable: bool) -> None:
         """Register or remove the writer callback of the raw stream. Idempotent."""
         if writable != self._is_watching_writable:
             self._is_watching_writable = writable
@@ -474,7 +507,7 @@ class TlsStream:
         except OSError:
             # The connection is broken. The next read or write gets the error from the socket.
             self._unsent_ciphertext = _NOTHING
-            self._watch(writable=False)
+            self._watch_raw_stream(writable=False)
             is_flushed = True
         if is_flushed and self._writer is not None:
             self._writer()
@@ -483,13 +516,14 @@ class TlsStream:
         """See `Stream.set_writer`."""
         self._writer = callback
         if callback is not None:
-            self._watch(writable=True)
+            self._watch_raw_stream(writable=True)
         elif not len(self._unsent_ciphertext):
-            self._watch(writable=False)
+            self._watch_raw_stream(writable=False)
 
     # --- closing --------------------------------------------------------------------------------------------
 
     def _send_close_notify(self) -> None:
+        """Tell the peer that no more data follows. Errors are ignored, because the stream is ending anyway."""
         try:
             self._ssl.unwrap()
         except OSError:

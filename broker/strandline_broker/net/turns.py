@@ -1,11 +1,21 @@
-"""Shares the event loop's time between connections: their requests, the validation of their batches and their handshakes.
+"""Divides the event loop's time fairly between connections, so that a busy client cannot delay all others.
 
-A *turn* is one uninterrupted piece of such work, and a *pass* is one iteration of the event loop. While the loop has time
-to spare, work runs at once and only reports its duration. When one pass has used its budget, the loop is *contended* and
-further work waits here. Each pass then serves turns for `PASS_S`, so sockets, timers and tasks run every few milliseconds.
+One thread handles all requests, validates their batches and performs the TLS handshakes. Without a scheduler, a few
+clients that send without pause would hold up other clients' heartbeats and the broker's own timers.
 
-The next turn goes to the `Share` that has used the least time (start-time fair queueing). Shares form a tree, and the
-waiting children of a share get equal parts of its time:
+A *turn* is one uninterrupted piece of such work, and a *pass* is one iteration of the event loop. While the loop has
+time to spare, work runs at once and only reports its duration. When one pass has used its time budget, the loop is
+*contended*, and further work waits in `Turns`. Each pass then serves turns for only `PASS_S`, so sockets, timers and
+tasks still run every few milliseconds. A caller does this, or lets `Turns.run` do it:
+
+    if turns.is_contended:
+        turns.wait(share, work)
+    else:
+        turns.run_now(work)
+
+A `Share` is an account to which the time of turns is charged. The next turn goes to the waiting share that has used the
+least time (start-time fair queueing). Shares form a tree, and the waiting children of a share get equal parts of its
+time. A client therefore gains nothing by opening more connections:
 
     root ─┬─ authenticated brokers
           ├─ new connections of the inter-broker listener ── hellos, logins
@@ -34,13 +44,14 @@ PASS_S: Final = 0.002
 TURN_S: Final = 0.002
 """A turn starts no further request or batch after this time."""
 LONE_TURN_S: Final = 0.01
-"""The same while connections do not compete. Longer turns combine more batches into one write."""
+"""Replaces `TURN_S` while no two connections compete for turns. Longer turns combine more batches into one write."""
 _COMPETITION_S: Final = 1.0
 """How long turns stay short after two connections have competed."""
 CREDIT_S: Final = 0.01
-"""The unused time that a share can save, which puts a light client ahead of all busy ones. It is also the most that one
-turn is charged, because a turn may include a pause of the whole process."""
+"""How much unused time an idle share can save up. With this credit, a client that rarely sends goes ahead of all busy
+ones. It is also the most that one turn is charged, because a turn may include a pause of the whole process."""
 
+# Breaks ties in the heaps, so that shares with equal used time are served in order of arrival.
 _arrivals = itertools.count()
 
 
@@ -55,7 +66,7 @@ class ClientKey(NamedTuple):
 class Share:
     """A node in the tree of shares. A leaf holds work in order of arrival, and any other node holds waiting children."""
 
-    __slots__ = ("__weakref__", "_children", "_is_queued", "_level_s", "_parent", "_used_s", "_work")
+    __slots__ = ("__weakref__", "_children", "_is_queued", "_parent", "_used_s", "_virtual_time_s", "_work")
 
     def __init__(self, parent: Share | None = None) -> None:
         self._parent = parent
@@ -64,40 +75,48 @@ class Share:
         self._children: list[tuple[float, int, Share]] = []
         # The time that this share has used. It is comparable only with that of its siblings.
         self._used_s = -CREDIT_S
-        # The used time of a child that always has work (the virtual time of fair queueing). It never decreases.
-        self._level_s = 0.0
+        # The yardstick for this share's children: about the time that a child would have used if it always had work. It
+        # never decreases. A child that was idle is moved up to near this value, or it could claim all the time that it
+        # has missed and hold up its siblings for that long.
+        self._virtual_time_s = 0.0
         # Whether this share is in its parent's heap or has the current turn.
         self._is_queued = False
 
     def add(self, work: Callable[[], None]) -> None:
-        """Queue work in this leaf."""
+        """Queue work in this leaf, and queue the leaf and its ancestors in their parents unless they are queued already."""
         self._work.append(work)
         share = self
         parent = share._parent
         while parent is not None and not share._is_queued:
             share._is_queued = True
             # A share that was idle keeps at most `CREDIT_S` of the time that it did not use.
-            share._used_s = max(share._used_s, parent._level_s - CREDIT_S)
+            share._used_s = max(share._used_s, parent._virtual_time_s - CREDIT_S)
             heappush(parent._children, (share._used_s, next(_arrivals), share))
             share = parent
             parent = share._parent
 
     def take(self) -> tuple[Share, Callable[[], None]]:
-        """Remove the next work below this share, and return it with its leaf. The caller must then `charge` the leaf."""
+        """Descend to the leaf that is next, and remove and return its oldest work, together with the leaf.
+
+        Every share on the way leaves its parent's heap. The caller must call `charge` on the leaf after the work, which
+        puts them back.
+        """
         share = self
         while share._children:
             _, _, share = heappop(share._children)
         return share, share._work.popleft()
 
     def charge(self, duration_s: float) -> None:
-        """End the turn of this leaf, and queue it and its ancestors again if they have more work."""
+        """Add a finished turn to the used time of this leaf and its ancestors, and requeue those with more work."""
         share = self
         parent = share._parent
         while parent is not None:
-            # The level also rises with every turn, or an endless series of new shares would starve the old ones. It
-            # rises at half the rate of a busy share, so that busy shares save no credit.
+            # A new share starts just below the virtual time. If that time stood still, an endless series of new shares
+            # would always go first and starve the old ones, so it rises with every turn. With n competing shares, each
+            # uses 1/n of the time. The virtual time rises by only half of that, so that a busy share never falls behind
+            # it and earns credit.
             rise_s = duration_s / (2 * (len(parent._children) + 1))
-            parent._level_s = max(parent._level_s + rise_s, share._used_s)
+            parent._virtual_time_s = max(parent._virtual_time_s + rise_s, share._used_s)
             share._used_s += duration_s
             if share._work or share._children:
                 heappush(parent._children, (share._used_s, next(_arrivals), share))
@@ -108,7 +127,10 @@ class Share:
 
 
 class Turns:
-    """The turns of one event loop. A connection queues at most one read and one validation, which limits the queue."""
+    """The scheduler of one event loop.
+
+    The queue needs no limit of its own, because a connection queues at most one read and one validation.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -120,6 +142,7 @@ class Turns:
         self.logins = {internal: Share(parent) for internal, parent in newcomers.items()}
         """The shares for all later steps, so that a login in progress does not wait behind all new ones."""
         self._all_clients = Share(self._root)
+        # A client's share is referenced only by the shares of its connections, so its entry disappears with them.
         self._clients: WeakValueDictionary[ClientKey, Share] = WeakValueDictionary()
         self.is_contended = False
         """Whether work must `wait`. Otherwise, the caller runs it at once and calls `spend`."""
@@ -141,10 +164,13 @@ class Turns:
         return Share(client_share)
 
     def spend(self, duration_s: float) -> None:
-        """Count work that ran without waiting.
+        """Report the duration of work that ran without waiting. This is how the loop is found to be contended.
 
-        A callback in every pass would add to the cost of every request. The first budget may therefore span many passes.
-        When it is used up, `_serve` is scheduled, and the loop is contended if a second budget ends before `_serve` runs.
+        The loop is contended if a single pass does too much work. Only a callback can tell where a pass ends, and a
+        callback in every pass would add to the cost of every request. So there are two budgets of `PASS_S`:
+
+        1. The first may be used up over many passes. `_serve` is then scheduled, and will run in the next pass.
+        2. If the second is used up before `_serve` has run, all of that work was in one pass, and the loop is contended.
         """
         self._budget_s -= duration_s
         if self._budget_s < 0:
@@ -159,6 +185,8 @@ class Turns:
         share.add(work)
         self._waiting_count += 1
         self.is_contended = True
+        # Two different shares that wait one after the other compete, so shorten the turns. Other brokers do not count as
+        # competitors.
         if share is not self._last_waiter and share is not self.brokers:
             if self._last_waiter is not None:
                 self.turn_s = TURN_S
@@ -202,6 +230,7 @@ class Turns:
         pass_end = now + PASS_S
         if now - self._competed_at > _COMPETITION_S:
             self.turn_s = LONE_TURN_S
+        # The range is fixed at the start, so work that queues more work cannot keep this loop running.
         for _ in range(self._waiting_count):
             self._waiting_count -= 1
             share, work = self._root.take()

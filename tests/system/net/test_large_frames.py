@@ -209,7 +209,7 @@ def test_buffers_are_reused() -> None:
             pool.trim()
             pool.trim()
             assert [len(free) for free in pool._free.values()] == [0]
-            assert pool._cached == 0
+            assert pool._cached_bytes == 0
             assert len(await client.ask(b"e" * 500_000)) == 500_000
 
     run(scenario)

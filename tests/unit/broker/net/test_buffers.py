@@ -151,12 +151,12 @@ def test_the_cache_is_bounded_and_very_large_buffers_are_not_kept() -> None:
     for buffer in [*buffers, huge]:
         line.pool.release(buffer)
     assert line.pool.in_use == 0
-    assert line.pool._cached == 3 * capacity_for(MIB)
+    assert line.pool._cached_bytes == 3 * capacity_for(MIB)
     reused = line.must_acquire(MIB)
     assert reused in buffers
     line.pool.trim()
     line.pool.trim()
-    assert line.pool._cached == 0
+    assert line.pool._cached_bytes == 0
     line.pool.release(reused)
     with pytest.raises(AssertionError, match="twice"):
         line.pool.release(reused)
