@@ -1,10 +1,20 @@
-"""The audit log: one JSON line for each administrative change, failed authentication and denied request.
+"""The audit log, from which an administrator learns who changed the cluster and who was denied access to it.
 
-`docs/reference/audit-log.md` describes the fields. The lines share standard error with the broker's other log lines.
-`LogFormatter` keeps the two kinds apart, so that no client input can imitate an audit line.
+The broker writes one JSON line for each of three kinds of events:
 
-Any client can cause failures and denials, so each kind of failure has its own rate limit, and a `dropped` line reports
-what the limit omitted. A change that took effect, or may have taken effect, is never dropped.
+    change          a client has changed a resource, such as a topic or an ACL, or has tried to (`api.audited_changes`)
+    authentication  a client has failed to authenticate
+    authorization   a client lacked the permission for an operation (`api.authorization`)
+
+`docs/reference/audit-log.md` describes the fields. The log has to withstand hostile clients in three ways:
+
+- A client could flood the log, because any client can cause failures and denials. The failures of each kind of event
+  therefore have their own rate limit, and a `dropped` line reports how many lines the limit omitted. A change that took
+  effect, or may have taken effect, is never dropped.
+- A client could send names so long that the container runtime splits the line, which is then no longer valid JSON. Long
+  strings are therefore cut.
+- A client could try to imitate an audit line, because these lines share standard error with the broker's other messages,
+  which quote client input. `LogFormatter` prevents that.
 """
 
 from __future__ import annotations
@@ -28,14 +38,16 @@ logger = logging.getLogger(__name__)
 BURST_LINES: Final = 100
 """Lines that each kind of failure may write at once, before `LINES_PER_S` applies."""
 LINES_PER_S: Final = 10
+"""The sustained rate at which each kind of failure may write lines."""
 DROP_REPORT_DELAY_S: Final = 10.0
 """Time from the first dropped line until the line that reports the count."""
 MAX_LINE_BYTES: Final = 15_000
-"""Container runtimes split a line at 16 KiB."""
+"""The size limit of a line. It stays below 16 KiB, the size at which container runtimes split a line."""
 MAX_TEXT_BYTES: Final = 512
 """Limit of each string in a line, after JSON escaping."""
 _SHORT_TEXT_BYTES: Final = 64
-_UNCERTAIN: Final = frozenset(
+"""The stricter limit for the strings in a line's details, which applies if the line would be too long otherwise."""
+_UNCERTAIN_ERRORS: Final = frozenset(
     (
         ErrorCode.REQUEST_TIMED_OUT,
         ErrorCode.UNKNOWN_SERVER_ERROR,
@@ -54,7 +66,7 @@ _Event = Literal["change", "authentication", "authorization"]
 
 
 class Actor(NamedTuple):
-    """The client that caused an event."""
+    """The client that caused an event. `address` is its host and port, and `listener` names the listener that it used."""
 
     principal: str
     address: tuple[str, int]
@@ -70,10 +82,11 @@ class Change(NamedTuple):
     code: int | None
     """The error code in the response, or None if the request ended without a response."""
     details: Mapping[str, object] | None = None
+    """What the client requested, such as the new values of settings. The keys depend on the API."""
 
 
 class _Allowance(NamedTuple):
-    """The lines that one kind of failure could still write at the monotonic time `counted_at`."""
+    """The token bucket of one kind of failure: how many `lines` it could still write at the monotonic time `counted_at`."""
 
     lines: float
     counted_at: float
@@ -86,17 +99,21 @@ class AuditLog:
         self._clock = clock
         self._broker_id = broker_id
         self._allowances: dict[_Event, _Allowance] = {}
+        # The lines that were dropped since the last report. `_report_timer` is set exactly while there are any.
         self._dropped: Counter[_Event] = Counter()
         self._report_timer: asyncio.TimerHandle | None = None
 
     def record_change(self, actor: Actor, operation: str, change: Change) -> None:
-        """Record an administrative change, or an attempt that failed."""
+        """Record an administrative change, or an attempt that failed. `operation` is the name of the API.
+
+        Only an attempt that has certainly failed is subject to the rate limit.
+        """
         code = change.code
         result = _result_of(code)
-        if result == "failure" and not self._admit("change"):
+        if result == "failure" and not self._passes_rate_limit("change"):
             return
         fields = {
-            **_describe(actor),
+            **_actor_fields(actor),
             "operation": operation,
             "resource": {"type": change.resource_type, "name": change.resource_name},
             "result": result,
@@ -107,18 +124,18 @@ class AuditLog:
 
     def record_denial(self, actor: Actor, operation: str, resource_type: str, name: str) -> None:
         """Record that a client lacks the permission for an operation on a resource."""
-        if self._admit("authorization"):
+        if self._passes_rate_limit("authorization"):
             fields = {"operation": operation, "resource": {"type": resource_type, "name": name}}
-            self._write("authorization", {**_describe(actor), **fields, "result": "denied"})
+            self._write("authorization", {**_actor_fields(actor), **fields, "result": "denied"})
 
     def record_failed_authentication(
         self, actor: Actor, operation: str, reason: str, user: str | None = None
     ) -> None:
         """Record a failed authentication. `user` is the name that the client claimed, if such a user exists."""
-        if self._admit("authentication"):
+        if self._passes_rate_limit("authentication"):
             fields = {"operation": operation, "resource": {"type": "User", "name": user}}
             self._write(
-                "authentication", {**_describe(actor), **fields, "result": "failure"}, {"reason": reason}
+                "authentication", {**_actor_fields(actor), **fields, "result": "failure"}, {"reason": reason}
             )
 
     def report_dropped(self) -> None:
@@ -129,8 +146,11 @@ class AuditLog:
             self._write("dropped", {"lines": self._dropped})
             self._dropped.clear()
 
-    def _admit(self, event: _Event) -> bool:
-        """Charge one line to the rate limit of `event`. Return False, and count the line, if it must be dropped."""
+    def _passes_rate_limit(self, event: _Event) -> bool:
+        """Return whether a failure may be written now, and charge its line to the rate limit of `event` if so.
+
+        A line that exceeds the limit is counted instead, and the first such line schedules `report_dropped`.
+        """
         if not logger.isEnabledFor(logging.INFO):
             return False
         now = self._clock.monotonic()
@@ -155,13 +175,13 @@ class AuditLog:
 
 
 def _result_of(code: int | None) -> str:
-    """Return the `result` field of a change with this error code."""
-    if code is None or code in _UNCERTAIN:
+    """Return the `result` field of a change: "success", "failure", or "unknown" if the change may still take effect."""
+    if code is None or code in _UNCERTAIN_ERRORS:
         return "unknown"
     return "failure" if code else "success"
 
 
-def _describe(actor: Actor) -> dict[str, object]:
+def _actor_fields(actor: Actor) -> dict[str, object]:
     return {
         "principal": actor.principal,
         "address": actor.address[0],
@@ -172,7 +192,11 @@ def _describe(actor: Actor) -> dict[str, object]:
 
 
 def _encode(head: object, details: Mapping[str, object] | None) -> str:
-    """Return a line of ASCII. Details that do not fit get shorter strings, and are omitted if that is not enough."""
+    """Return the JSON text of a line. `head` holds all fields except the details, and its strings are already cut.
+
+    The details can have any number of entries, so the line may still be too long. The details then get shorter strings,
+    and are replaced by `{"truncated": true}` if that is not enough.
+    """
     assert isinstance(head, dict), "a line is an object"
     if not details:
         return json.dumps(head)
@@ -204,7 +228,11 @@ def _escape(match: re.Match[str]) -> str:
 
 
 class LogFormatter(logging.Formatter):
-    """Formats the broker's log so that only audit lines start with a brace or contain the key `"audit"`."""
+    """Formats the broker's log so that only audit lines start with a brace or contain the key `"audit"`.
+
+    A log collector can select the audit lines by either property. Without this formatter, a client could put a line break
+    and a forged audit line into a string that an ordinary message quotes.
+    """
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")

@@ -1,6 +1,15 @@
-"""Kafka's error codes, the exception that carries a code to the client, and the exceptions that codecs raise.
+"""Kafka's error codes, and the exceptions with which the broker rejects a request.
 
-A codec raises no other exceptions, whatever its input. `quoted` makes client input safe to show in messages and logs.
+The type of an exception decides what happens to the client:
+
+    KafkaError        The request, or one of its partitions, gets an error code. The connection stays open.
+    DecodeError       The received bytes are malformed, so the broker closes the connection.
+    ResponseTooLarge  The client could not accept the response, so the broker closes the connection.
+    EncodeError       The broker has built an invalid message, which is a bug.
+
+The *codecs*, which convert between bytes and messages, raise only the exceptions of this module, whatever their input.
+
+Error messages often repeat a name that the client sent. `quoted` makes such input safe to show in messages and logs.
 
 Source: Apache Kafka 4.2, `org.apache.kafka.common.protocol.Errors`.
 """
@@ -214,17 +223,20 @@ class UnsupportedVersion(KafkaError):  # noqa: N818 - named as in Kafka
 
 
 def quoted(text: object) -> str:
-    """Return client input in a form that is safe to log: truncated, on one line and without control characters."""
+    """Return client input in a form that is safe to log: truncated, on one line and without control characters.
+
+    The result is the `repr` of the input, so a string appears in quotes and a line break appears as an escape sequence.
+    """
     if len(str(text)) > QUOTED_CHARACTERS:
         text = str(text)[:QUOTED_CHARACTERS]
     shown = repr(text)
-    # The quotes and escapes can make it too long again.
+    # `repr` adds quotes and escape sequences, which can push a text that was short enough over the limit.
     if len(shown) > QUOTED_CHARACTERS:
         return f"{shown[: QUOTED_CHARACTERS - 3]}..."
     return shown
 
 
 def quoted_all(texts: Collection[str]) -> str:
-    """Quote the first three strings and append the number of remaining ones."""
+    """Quote the first three strings and count the others, as in `'a', 'b', 'c' and 2 more`."""
     shown = ", ".join(quoted(text) for text in itertools.islice(texts, 3))
     return f"{shown} and {len(texts) - 3} more" if len(texts) > 3 else shown

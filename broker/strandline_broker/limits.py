@@ -1,8 +1,19 @@
-"""Uniform handling of limits: the request gets a Kafka error, a counter is incremented and a warning is logged.
+"""Makes it visible when the broker reaches one of its limits, without letting a client flood the log.
 
-`docs/reference/limits.md` lists the limits, and `/metrics` exports `reached` as
-`strandline_limits_reached_total`. The `net` package enforces the limits on connections and incoming bytes. Every log line
-that an untrusted client can trigger goes through a `RateLimitedLog`.
+The broker limits what clients can make it store or do, such as the number of ACLs or the size of a response. An
+administrator needs to know when a limit affects clients, so each limit has a name and is reported in the same way. Code
+that rejects a request because of a limit raises `LimitReached`:
+
+    raise LimitReached("access_rules", ErrorCode.POLICY_VIOLATION, "Kafka clients may create at most ...")
+
+The client gets the error code and the message. The broker also logs a warning and increments the limit's counter in
+`reached`, which `/metrics` exports as `strandline_limits_reached_total`. Code that reacts in another way, for example by
+delaying the request, calls `note_reached` for the warning and the counter.
+
+A client can repeat a rejected request at any rate. Every log line that an untrusted client can trigger therefore goes
+through a `RateLimitedLog`.
+
+`docs/reference/limits.md` lists the limits. The `net` package enforces those on connections and incoming bytes.
 """
 
 from __future__ import annotations
@@ -22,14 +33,19 @@ class _Bucket:
 
     tokens: float
     refilled_at: float
+    """The time, in seconds, up to which `tokens` includes the refill."""
     suppressed: int = 0
     """The lines that were not logged since the last one that was."""
 
 
 class RateLimitedLog:
-    """Logs `burst` lines of each kind, then `lines_per_s`. The next logged line reports how many were suppressed.
+    """A logger for messages that a client can trigger at will.
 
-    A kind must be a constant, never client input, so that the number of kinds is bounded.
+    The caller assigns each message to a *kind*, and each kind has its own rate limit, so that a flood of one message does
+    not hide the others. A kind may log `burst` lines at once, and then `lines_per_s`. Further lines are suppressed, and
+    the next line that is logged reports their number.
+
+    A kind must be a constant, never client input, because the state of each kind is kept forever.
     """
 
     def __init__(
@@ -72,7 +88,10 @@ _log = RateLimitedLog(logging.getLogger(__name__), time.monotonic, burst=1, line
 
 
 class LimitReached(KafkaError):  # noqa: N818 - names what happened
-    """A request, or part of a request, is rejected because it would exceed `limit`."""
+    """A request, or part of a request, is rejected because it would exceed the limit that `limit` names.
+
+    Creating the exception already counts and logs the event (`note_reached`), whether or not the exception is raised.
+    """
 
     __slots__ = ()
 

@@ -1,26 +1,33 @@
 """The interface between a coordinator's pure state machine and the runtime that performs its I/O.
 
-A state machine (a *shard*) holds the state of one partition of an internal topic. It is rebuilt by replaying that partition
-and then processes inputs: requests, expired timers and append results. Each input returns `Effects`, which the runtime
-applies in this order:
+As in Kafka, the coordinators of groups and transactions store their state as records in internal topics. Strandline splits
+each coordinator in two, so that its rules can be tested without a disk, a network or a clock:
+
+- A *shard* is a state machine that holds the state of one partition of an internal topic. It does no I/O.
+- The *runtime* rebuilds the shard by replaying that partition. It then passes inputs to the shard: requests, expired
+  timers and the results of appends.
+
+A request reaches the shard with a `Ticket`, which stands for the waiting client. For each input, the shard returns
+`Effects`, which the runtime applies in this order:
 
 1. Append `records`, if any, as one batch.
 2. Send `replies` and set `timers`.
 3. Once the batch is committed, send `committed` and call `append_committed(token)`.
 
-If the append fails, the runtime drops `committed` and calls `append_failed(token, error)`, whose replies complete those
-tickets. The appends of one shard must commit in the order in which they were returned.
+For an OffsetCommit, for example, the new offsets are in `records` and the response is in `committed`. The client thus
+learns of success only after its offsets are replicated. The appends of one shard must commit in the order in which the
+shard returned them.
 
-`append_failed` guarantees that the records are not in the log and never will be. If the outcome is unknown, as after a
-timeout, the runtime keeps waiting or unloads the shard.
+If the append fails, the runtime drops the responses in `committed` and calls `append_failed(token, error)`. The shard then
+returns error responses for those tickets. That call guarantees that the records are not in the log and never will be. If
+the outcome is unknown, as after a timeout, the runtime keeps waiting or unloads the shard instead.
 
-If `producer` is set, the batch belongs to that producer's open transaction. It takes effect when the marker is committed,
-which the runtime reports with `replay_end_transaction`, just as during loading. Each entry of `decided` is sent to the
-leaders of its partitions and retried until all of them have confirmed it.
+Transactions use two more fields of `Effects`:
 
-Every heartbeat postpones its member's deadline, thousands of times per second in a large cluster. `TimerTable` therefore
-only records a later deadline, and rearms the timer when it fires early. Only an earlier deadline is passed to the runtime
-immediately.
+- If `producer` is set, the batch belongs to that producer's open transaction. The batch takes effect when the
+  transaction's marker is committed, which the runtime reports with `replay_end_transaction`, just as during loading.
+- `decided` lists transactions whose outcome is final. The runtime sends their markers to the leaders of their partitions,
+  and retries until every leader has confirmed its marker.
 """
 
 from __future__ import annotations
@@ -34,6 +41,7 @@ from strandline_broker.errors import ErrorCode
 
 #: A whole response body (for `wire.cold.encode_response`).
 Body: TypeAlias = Mapping[str, Any]
+#: Identifies a timer within its shard. The runtime passes the key back to `StateMachine.on_timer`.
 TimerKey: TypeAlias = tuple[str, ...]
 #: A timer and its new deadline in milliseconds, or None to cancel the timer.
 TimerUpdate: TypeAlias = tuple[TimerKey, int | None]
@@ -45,11 +53,14 @@ class Replayed(Protocol):
     def replay(
         self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
     ) -> None:
-        """Apply one record. Raises ValueError."""
+        """Apply one record of the log. Raises ValueError if the record is malformed.
+
+        A `value` of None is a tombstone. `producer_id` is -1 unless the record belongs to that producer's transaction.
+        """
         ...
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        """Apply a transaction marker."""
+        """Apply a transaction marker, which makes the producer's pending records take effect or discards them."""
         ...
 
 
@@ -77,9 +88,10 @@ _ID_SEPARATOR: Final = "+"  # not legal in a topic name
 
 
 class TxnPartition(NamedTuple):
-    """A partition of a transaction.
+    """A partition that a transaction writes to.
 
-    `topic_id` is `NO_TOPIC_ID` for internal topics, which are never deleted, and before format version 5.
+    The topic id distinguishes the topic from a later one with the same name. It is `NO_TOPIC_ID` for internal topics,
+    which are never deleted, and in clusters whose format version is below 5.
     """
 
     topic: str
@@ -98,12 +110,15 @@ class TxnPartition(NamedTuple):
 
     @property
     def qualified_name(self) -> str:
-        """The topic as inter-broker requests name it. Kafka's transaction APIs have no field for a topic id."""
+        """The topic's name with its id appended, as in `orders+<32 hex digits>`, or only the name if the id is unknown.
+
+        Kafka's transaction APIs have no field for a topic id, so brokers send each other this string as the name.
+        """
         return f"{self.topic}{_ID_SEPARATOR}{self.topic_id.hex}" if self.has_id else self.topic
 
     @classmethod
     def parse(cls, qualified_name: str, partition: int) -> TxnPartition:
-        """Return the partition that an inter-broker request names. A malformed id stays part of the name."""
+        """Return the partition for a `qualified_name` from another broker. A malformed id stays part of the name."""
         topic, _, digits = qualified_name.partition(_ID_SEPARATOR)
         try:
             return cls(topic, partition, UUID(digits))
@@ -112,17 +127,17 @@ class TxnPartition(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """A transaction whose outcome is committed, and the partitions that may still lack its marker.
-
-    `producer` holds the id and epoch for the markers. `transaction_version` is the client's version. From version 2 on, a
-    marker has a newer epoch than the transaction's records.
-    """
+    """A transaction whose outcome is safely stored, so that its markers can be written."""
 
     transactional_id: str
     producer: ProducerEpoch
+    """The producer id and the epoch to write into the markers."""
     committed: bool
+    """True if the transaction commits, and False if it aborts."""
     transaction_version: int
+    """The client's version. From version 2 on, a marker has a newer epoch than the transaction's records."""
     partitions: frozenset[TxnPartition]
+    """The partitions that may still lack the marker."""
 
 
 @dataclass(slots=True)
@@ -177,12 +192,24 @@ class StateMachine(Replayed, Protocol):
 @dataclass(slots=True)
 class _Timer:
     deadline_ms: int
+    """When the timer is really due."""
     fires_at_ms: int
     """When the runtime fires the timer. It is earlier than `deadline_ms` if the timer was postponed since."""
 
 
 class TimerTable:
-    """Deadlines in milliseconds, by key. Methods return the entry to add to `Effects.timers`, if any."""
+    """The deadlines of a shard's timers, kept so that postponing a timer costs the runtime nothing.
+
+    Every heartbeat postpones its member's deadline, thousands of times per second in a large cluster. The table therefore
+    only notes a later deadline, and lets the runtime's timer fire at the former time. For example:
+
+        arm(key, 100)    returns (key, 100), so the runtime sets a timer
+        arm(key, 130)    returns None, so the runtime's timer stays at 100
+        fire(key, 100)   is not due, and returns the update (key, 130)
+        fire(key, 130)   is due
+
+    The shard must add each update that a method returns to `Effects.timers`.
+    """
 
     __slots__ = ("_timers",)
 
@@ -193,7 +220,7 @@ class TimerTable:
         return key in self._timers
 
     def arm(self, key: TimerKey, deadline_ms: int) -> TimerUpdate | None:
-        """Set or move a timer."""
+        """Set or move a timer. Return an update only if the timer is new, or if the runtime would fire it too late."""
         timer = self._timers.get(key)
         if timer is not None and timer.fires_at_ms <= deadline_ms:
             timer.deadline_ms = deadline_ms
@@ -202,14 +229,18 @@ class TimerTable:
         return key, deadline_ms
 
     def cancel(self, key: TimerKey) -> TimerUpdate | None:
-        """Cancel a timer."""
+        """Cancel a timer. Return the update that cancels it in the runtime, or None if the timer was not set."""
         if key not in self._timers:
             return None
         del self._timers[key]
         return key, None
 
     def fire(self, key: TimerKey, now_ms: int) -> tuple[bool, TimerUpdate | None]:
-        """Handle a fired timer. Return (True, None) and remove it if it is due, or else (False, the update to rearm it)."""
+        """Handle a timer that the runtime has fired. Return whether it is due, and an update for the runtime, if any.
+
+        A timer that is due is removed. A timer that was postponed is not due, and the update sets it again. A timer that
+        was cancelled is not due either, and needs no update.
+        """
         timer = self._timers.get(key)
         if timer is None:
             return False, None

@@ -1,7 +1,15 @@
-"""What is wrong with a broker now, and what it has repaired, lost and verified (design section 4.1).
+"""The registry through which a broker's components tell the user that something is wrong.
 
-Any component reports a problem here and clears it when it is over. Monitoring exports the registry, and the operator turns
-it into conditions, so a component needs no other code to reach the user. Nothing here affects a probe or an election.
+Many failures cannot be returned to a client, because they happen in the background. The registry holds three things:
+
+- A *problem* is a condition that lasts, such as uploads that keep failing. A component calls `Problems.report` when the
+  problem begins, and `Problems.clear` when it is over.
+- An *incident* is a single event: damaged records were repaired, or were found to be lost.
+- A *verification* is the time at which a *scrub*, the background search for damage, last finished a partition.
+
+The broker's monitoring exports the registry, and the operator turns it into conditions in the status of Kubernetes
+resources. A component therefore needs no other code to reach the user. The registry only informs, and never affects a
+health probe or a leader election. Design section 4.1 has the whole path.
 
 The registry is in memory. A component reports a problem again after a restart, and the operator keeps the history in the
 Topic's status. Use the registry only on the event loop's thread.
@@ -73,8 +81,9 @@ class Kind(StrEnum):
     """Another cluster was restored from this cluster's bucket and has replaced this cluster."""
 
 
-# The kinds that end for a partition when this broker stops leading it.
-_LEADER_ONLY: Final = frozenset(Kind) - {
+# The kinds that end for a partition when this broker stops leading it. The four exceptions concern this broker's own copy
+# or disk, so they also apply to a follower.
+_LEADER_ONLY_KINDS: Final = frozenset(Kind) - {
     Kind.REPLICA_DAMAGED,
     Kind.CLEANER_STOPPED,
     Kind.DISK_STALLED,
@@ -95,7 +104,9 @@ class Problem(NamedTuple):
     kind: Kind
     partition: PartitionId | None
     cause: str
+    """What is wrong, as a clause for the user."""
     next_step: str
+    """What the user should do, or an empty string for the usual advice for this kind."""
     since_ms: int
 
 
@@ -105,7 +116,7 @@ class Incident(NamedTuple):
     partition: PartitionId
     tier: Tier
     what: str
-    """Names the records or the file."""
+    """A description of the affected records or file, for the user."""
     at_ms: int
     lost: bool
     """True for a loss, and False for a repair."""
@@ -122,7 +133,9 @@ class Problems:
         self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
         """The most recent repairs and losses, oldest first."""
         self.repairs: Counter[Tier] = Counter()
+        """The number of repairs in each tier since the broker started, including those that have left `incidents`."""
         self.losses: Counter[Tier] = Counter()
+        """The number of losses, counted in the same way."""
 
     def report(
         self,
@@ -135,9 +148,11 @@ class Problems:
     ) -> None:
         """Report a problem, or update its text. It lasts until `clear` is called with the same kind, partition and key.
 
-        `cause` is a clause without a final period. It must hold no secret, and no count or duration that keeps changing,
-        because each new text costs a status write. `key` separates problems of one kind and partition, such as two
-        operations. `next_step` replaces the kind's usual advice.
+        `cause` is a clause without a final period, and must hold no secret. It must also hold no count or duration that
+        keeps changing, because the operator writes a resource's status again for each new text.
+
+        Omit `partition` for a problem of the whole broker. `key` separates problems of the same kind and partition, such
+        as two different operations that both fail. `next_step` replaces the usual advice for the kind.
         """
         problems = self._open[kind]
         former = problems.get((partition, key))
@@ -180,9 +195,13 @@ class Problems:
             yield from problems.values()
 
     def prune(self, is_hosted: Callable[[PartitionId], bool], is_led: Callable[[PartitionId], bool]) -> None:
-        """Drop the problems of partitions that have left this broker, and the leader's of those that it no longer leads."""
+        """Drop the problems of partitions for which this broker is no longer responsible.
+
+        All problems of a partition end when its replica leaves this broker, which `is_hosted` reports. Most kinds already
+        end when the broker stops leading the partition, which `is_led` reports.
+        """
         for kind, problems in self._open.items():
-            applies = is_led if kind in _LEADER_ONLY else is_hosted
+            applies = is_led if kind in _LEADER_ONLY_KINDS else is_hosted
             for partition, key in list(problems):
                 if partition is not None and not applies(partition):
                     del problems[partition, key]

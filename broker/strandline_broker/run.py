@@ -1,9 +1,18 @@
-"""The broker process: logging, memory settings, the open file limit, signals, real I/O and the exit code.
+"""Runs a broker as an operating system process.
 
-Everything that can be tested without a process is in `server.broker`.
+The `Broker` of `server.broker` receives its clock, disk, network and threads as arguments, so that tests can run it
+without a process. This module supplies the real ones, and handles everything that belongs to the process. `run` does the
+following:
 
-Files and sockets share one limit (`ulimit -n`), which is often 1,024 in containers. Without a free descriptor the broker
-can neither roll a log nor persist the cluster state, so part of the limit is reserved and clients share the rest.
+1. It configures logging, memory allocation and core dumps.
+2. It raises the open file limit, and fits the broker's own limits into it.
+3. It opens the *cluster store*, which holds the cluster's state in Kubernetes or in an SQLite file.
+4. It starts the broker, and waits for SIGTERM, SIGINT or a fatal failure.
+5. It stops the broker, prints any failures, and returns the exit code.
+
+Step 2 is needed because files and sockets share one limit (`ulimit -n`), which is often 1,024 in containers. Without a
+free descriptor, the broker can neither start a new log segment nor save the cluster state. Part of the limit is therefore
+reserved, and client connections and log files share the rest.
 """
 
 from __future__ import annotations
@@ -51,7 +60,9 @@ logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
+
 _RETAINED_BYTES = 64 << 20
+"""The size up to which malloc keeps freed memory for reuse, instead of returning it to the kernel."""
 
 
 def run(config: BrokerConfig) -> int:
@@ -107,8 +118,11 @@ def configure_malloc() -> None:
 
 
 async def _serve(config: BrokerConfig, max_clients: int, selector: TimedSelector) -> int:
+    """Open the cluster store, run the broker until it stops, and return the exit code."""
     store = await _open_store(config)
-    # Lease renewals skip fsync, because the disk may be the bottleneck and losing one in a power failure is harmless.
+    # The broker proves that it is alive by renewing its Lease in the store. A thread with its own connection does that, so
+    # that a busy event loop cannot delay it. The renewals skip fsync, because the disk may be the bottleneck and losing a
+    # renewal in a power failure is harmless.
     lease_thread = LeaseThread(lambda: _open_store(config, durable=False))
     try:
         if isinstance(store, SqliteStore):
@@ -120,7 +134,10 @@ async def _serve(config: BrokerConfig, max_clients: int, selector: TimedSelector
 
 
 async def with_stored_name(config: BrokerConfig, store: SqliteStore) -> BrokerConfig:
-    """Return the configuration with the cluster name from the store, which contains exactly one cluster."""
+    """Return the configuration with the cluster name that an SQLite store has recorded.
+
+    Such a store contains exactly one cluster, so its name takes precedence over the configured one.
+    """
     name = await store.cluster_name(config.cluster_name)
     if name == config.cluster_name:
         return config
@@ -192,24 +209,27 @@ async def _run_broker(
         connection_limit=max_clients,
         loop_time=selector.measure,
     )
-    preparation = _Preparation(broker)
-    starting = loop.create_task(broker.start(preparation.begin, lease_thread))
+    deferred_startup = _DeferredStartup(broker)
+    starting = loop.create_task(broker.start(deferred_startup.begin, lease_thread))
     waiting_for_stop = loop.create_task(stop_requested.wait())
     await asyncio.wait((starting, waiting_for_stop), return_when=asyncio.FIRST_COMPLETED)
-    if not starting.done() and not preparation.begun:
-        # The stop came early, while startup may wait indefinitely for the store. A later stop lets startup finish.
+    if not starting.done() and not deferred_startup.begun:
+        # The stop came early, while startup may be waiting indefinitely for the store, so cancel startup. Once the
+        # deferred work has begun, startup is nearly complete, and the code below lets it finish and stops cleanly.
         starting.cancel()
         await asyncio.gather(starting, return_exceptions=True)
         return _report_failures(config, failures)
     await starting
     logger.info("broker %d is running", config.broker_id)
-    await preparation.begin()
+    # `Broker.start` skips this work, or stops waiting for it, if a partition urgently needs the broker. Make sure that the
+    # work runs, and raise its error if it fails.
+    await deferred_startup.begin()
     broker.tasks.keep(broker.loop_delay.run)
     memory = reclaimer.Reclaimer(broker.view, lambda: broker.logs.copy_count)
     broker.tasks.every(reclaimer.CHECK_INTERVAL_S, memory.reclaim_memory)
     await waiting_for_stop
-    if preparation.http is not None:
-        await preparation.http.stop()
+    if deferred_startup.http is not None:
+        await deferred_startup.http.stop()
     await broker.stop()
     return _report_failures(config, failures)
 
@@ -223,25 +243,26 @@ def _report_failures(config: BrokerConfig, failures: list[str]) -> int:
     return 1 if failures else 0
 
 
-class _Preparation:
-    """Deferred startup work that must not delay the first record: leader code, the HTTP port and rarely used codecs.
+class _DeferredStartup:
+    """The part of startup that a broker does not need in order to replicate its first record.
 
-    The work takes about a second of CPU time in threads. The long-lived objects from startup are excluded from garbage
-    collection.
+    The work loads the code that only a leader needs, opens the HTTP port for monitoring, and compiles the codecs of rarely
+    used APIs. It takes about a second of CPU time, so it runs in threads while the broker already replicates.
     """
 
     def __init__(self, broker: Broker) -> None:
         self.http: HttpServer | None = None
+        """The monitoring server. It is None until the work has created it, and if a negative `http_port` disables it."""
         self._broker = broker
         self._task: asyncio.Task[None] | None = None
 
     @property
     def begun(self) -> bool:
-        """Whether the preparation has started, which means that startup is nearly complete."""
+        """Whether the work has started, which means that startup is nearly complete."""
         return self._task is not None
 
     def begin(self) -> asyncio.Task[None]:
-        """Start the preparation if necessary and return its task, which raises OSError if the address is in use."""
+        """Start the work unless it has started, and return its task. The task raises OSError if the HTTP port is in use."""
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
         return self._task
@@ -249,6 +270,8 @@ class _Preparation:
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         config = self._broker.config
+        # The objects from startup live as long as the process, so the garbage collector need not scan them again. The
+        # second call below does the same for the modules that this method loads.
         gc.freeze()
         await loop.run_in_executor(None, self._broker.warm_up)
         if config.http_port >= 0:
@@ -263,6 +286,7 @@ class _Preparation:
 
 
 async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterStore:
+    """Open the configured cluster store. Without `durable`, an SQLite store does not sync its writes to disk."""
     kind, _, path = config.store.partition(":")
     if kind == "sqlite":
         return SqliteStore(path, durable=durable)
@@ -279,12 +303,16 @@ MIN_FILE_LIMIT: Final = 256
 RESERVED: Final = 128
 """Descriptors reserved for the store, the bucket, the HTTP port, other brokers and briefly opened files."""
 _UNLIMITED: Final = 1 << 20
+"""The number that stands in for the limit if the operating system reports none."""
 _OPEN_MAX: Final = 10_240
 """macOS reports no hard limit, but may reject a soft limit above this one."""
 
 
 def raise_limit() -> int:
-    """Raise the soft open file limit to the hard limit, and return the resulting limit."""
+    """Raise the soft open file limit as far as the system allows, and return the resulting limit.
+
+    A failure is only logged, because `fit_to_file_limit` adapts the broker to whichever limit results.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     candidates: list[int]
     if soft == hard:
@@ -304,7 +332,11 @@ def raise_limit() -> int:
 
 
 def connection_limit(limit: int) -> int:
-    """Return the maximum number of client connections that the open file limit allows."""
+    """Return the maximum number of client connections that the open file limit allows.
+
+    Clients get two fifths of the descriptors that are not reserved, which leaves the larger part for log files. A limit of
+    1,024, for example, allows 358 connections.
+    """
     return (limit - RESERVED) * 2 // 5
 
 
@@ -320,7 +352,8 @@ def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
         )
     connections = min(config.max_connections, connection_limit(limit))
     before_login = min(config.max_connections_before_login, max(1, connections // 4))
-    # Subtract `before_login` separately, because the inter-broker listener has its own allowance of that size.
+    # Log files get the descriptors that remain. `before_login` limits the connections that have not authenticated yet. It
+    # is subtracted separately, because the inter-broker listener has its own allowance of that size.
     files = min(config.log_open_files_max, limit - RESERVED - connections - before_login)
     if connections < config.max_connections or files < config.log_open_files_max:
         logger.warning(

@@ -1,15 +1,17 @@
-"""Background work of a broker: tasks on the event loop, and threads for blocking disk I/O.
+"""Runs the background work of a broker: tasks on the event loop, and threads for blocking disk I/O.
 
-`Tasks` starts tasks individually, restarts them after failures and cancels them together:
+A plain asyncio task that raises an exception simply ends, and the broker would continue without, say, its retention.
+`Tasks` therefore logs and counts every failure, restarts the work where that is wanted, and cancels all tasks when the
+broker stops. It offers three ways to start work:
 
-    keep   runs until the broker stops; restarts after an exception, with a backoff of up to `LONGEST_PAUSE_S`
-    every  runs periodically, with an additional backoff after a failure
-    spawn  runs once, for work that the caller retries
+    keep   for a loop that should run as long as the broker; the loop is restarted after an exception
+    every  for periodic work; a failed run delays the next one by an additional backoff
+    spawn  for work that runs once; a failure is only reported, so any retry is up to the caller
 
-A task is named after its function (`IsrKeeper.run`) in the log and in `strandline_background_failures_total`.
+A task is named after its function, such as `IsrKeeper.run`, in the log and in `strandline_background_failures_total`.
 
-`DiskThreads` runs blocking disk calls off the event loop. Syncs, the logs' file changes, spare files, removals and the
-opening of logs each have their own threads, so that slow work of one kind does not delay the others.
+One event loop serves all clients, so it must never wait for the disk. `DiskThreads` holds the threads that make the
+blocking calls instead.
 """
 
 from __future__ import annotations
@@ -32,10 +34,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 OPENING_THREADS = 8
+"""The number of logs that can be opened or closed at the same time."""
 Work: TypeAlias = Callable[[], Coroutine[object, object, None]]
+"""An async function without arguments. Unlike a coroutine, it can be called again after a failure."""
 MAX_FIRST_DELAY_S: Final = 30.0
-"""As Kafka's `log.initial.task.delay.ms`. Otherwise a broker that restarts often would never apply retention."""
+"""The longest time before periodic work first runs, like Kafka's `log.initial.task.delay.ms`.
+
+If the first run waited for a whole interval, a broker that restarts often would never apply retention.
+"""
 FIRST_PAUSE_S: Final = 0.2
+"""The backoff after a first failure. It grows with each further failure in a row."""
 LONGEST_PAUSE_S: Final = 30.0
 """The maximum backoff. The backoff is reset if a task ran for longer than this before it failed."""
 _ITEMS_PER_STEP: Final = 100
@@ -43,7 +51,11 @@ _Item = TypeVar("_Item")
 
 
 async def in_groups(items: Iterable[_Item]) -> AsyncIterator[list[_Item]]:
-    """Yield a copy of the items in small groups, and let other tasks run in between. Use it to visit all partitions."""
+    """Yield the items in small lists, and let other tasks run between two lists.
+
+    Use this to visit all partitions, which in one go would keep clients waiting. The items are copied first, so the
+    caller's collection may change meanwhile.
+    """
     all_items = list(items)
     for start in range(0, len(all_items), _ITEMS_PER_STEP):
         if start:
@@ -75,7 +87,7 @@ class Tasks:
         task = self._loop.create_task(work, name=name or name_of(work))
         self.failures.setdefault(task.get_name(), 0)
         self._running[task] = None
-        task.add_done_callback(self._done)
+        task.add_done_callback(self._on_task_done)
 
     async def cancel(self) -> None:
         """Cancel all tasks and wait for them to finish."""
@@ -85,40 +97,41 @@ class Tasks:
         await asyncio.gather(*running, return_exceptions=True)
 
     async def _keep(self, work: Work) -> None:
-        backoff = self._backoff()
+        backoff = self._new_backoff()
         while True:
             began = self._loop.time()
             try:
                 await work()
-            except Exception as error:  # noqa: BLE001 # logged by `_pause`
+            except Exception as error:  # noqa: BLE001 # logged by `_report_and_pause`
                 if self._loop.time() - began > LONGEST_PAUSE_S:
                     backoff.reset()
-                await self._pause(work, error, backoff.next_s())
+                await self._report_and_pause(work, error, backoff.next_s())
             else:
                 return
 
     async def _repeat(self, interval_s: float, work: Work) -> None:
-        backoff = self._backoff()
+        backoff = self._new_backoff()
         delay_s = min(interval_s, MAX_FIRST_DELAY_S)
         while True:
             await asyncio.sleep(delay_s)
             delay_s = interval_s
             try:
                 await work()
-            except Exception as error:  # noqa: BLE001 # logged by `_pause`
-                await self._pause(work, error, backoff.next_s())
+            except Exception as error:  # noqa: BLE001 # logged by `_report_and_pause`
+                await self._report_and_pause(work, error, backoff.next_s())
             else:
                 backoff.reset()
 
-    def _backoff(self) -> Backoff:
+    def _new_backoff(self) -> Backoff:
         return Backoff(self._rng, first_s=FIRST_PAUSE_S, cap_s=LONGEST_PAUSE_S)
 
-    async def _pause(self, work: Work, error: Exception, pause_s: float) -> None:
+    async def _report_and_pause(self, work: Work, error: Exception, pause_s: float) -> None:
         self.failures[name_of(work)] += 1
         logger.error("%s failed, restarting in %.1f s", name_of(work), pause_s, exc_info=error)
         await asyncio.sleep(pause_s)
 
-    def _done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        """Forget a finished task, and report its exception. Only work that was passed to `spawn` can end with one."""
         self._running.pop(task, None)
         if not task.cancelled() and task.exception() is not None:
             self.failures[task.get_name()] += 1
@@ -133,66 +146,86 @@ def name_of(work: Work | Coroutine[object, object, None]) -> str:
 
 
 class DiskThreads:
-    """The thread pools for a broker's blocking disk I/O."""
+    """The thread pools for a broker's blocking disk I/O.
+
+    Each kind of work has its own pool, so that slow work of one kind does not delay the others. Deleting a large file, for
+    example, must not delay the sync that a producer waits for. Most pools are handed to the component that uses them. Only
+    the serial pool and the pool that opens logs have methods here.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, threads: Threads) -> None:
         self._loop = loop
         self.syncs = threads.workers("log-sync", MAX_PARALLEL_SYNCS)
-        # One thread, because the log manager's blocking calls must not overlap.
-        self.executor = threads.pool("disk")
-        self.changes = threads.pool("log-files", FILE_THREADS)
-        # One thread, so that unlinking large files does not compete with the producers' syncs from several threads.
+        """Syncs appended records to the disk (`log.flusher`)."""
+        self.serial_pool = threads.pool("disk")
+        """Runs the jobs of `run` in order. It has one thread, because the log manager's blocking calls must not overlap."""
+        self.file_change_pool = threads.pool("log-files", FILE_THREADS)
+        """Changes the files of logs, for example by renaming a new segment (`log.file_worker`)."""
         self.removals = threads.pool("disk-removals")
-        self.spares = threads.pool("log-spares")
+        """Deletes files. It has one thread, so that unlinking large files competes little with the producers' syncs."""
+        self.spare_file_pool = threads.pool("log-spares")
+        """Creates empty files in advance, so that a log can start a new segment without waiting for the disk."""
+        # Runs the jobs of `open_or_close_logs`.
         self._openings = threads.pool("log-openings", OPENING_THREADS)
         self.verification = threads.pool("log-verification")
+        """Reads logs in order to find and repair damage."""
         self.reads = threads.pool("log-reads", READ_THREADS)
-        self.trials = threads.pool("disk-trials")
-        self._jobs: set[asyncio.Future[object]] = set()
-        self._parallel_jobs: set[asyncio.Future[object]] = set()
+        """Loads the bytes that a fetch needs if they are not in the kernel's cache (`log.cold_reads`)."""
+        self.trial_write_pool = threads.pool("disk-trials")
+        """Writes the small test file with which `server.stall_watch` checks that the disk still responds."""
+        # The unfinished jobs of `run`, and those of `open_or_close_logs`.
+        self._serial_jobs: set[asyncio.Future[object]] = set()
+        self._opening_jobs: set[asyncio.Future[object]] = set()
         self.on_error: Callable[[OSError], None] = _ignore
         """Called on the event loop's thread with each OSError that `run` raises."""
 
     async def run(self, work: Callable[[], object]) -> object:
-        """Run `work` in the disk thread, after all earlier jobs. Returns its result or raises its exception."""
-        job = self._loop.run_in_executor(self.executor, work)
-        self._jobs.add(job)
+        """Run `work` in the serial pool, after all earlier jobs. Return its result or raise its exception."""
+        job = self._loop.run_in_executor(self.serial_pool, work)
+        self._serial_jobs.add(job)
         try:
             return await job
         except OSError as error:
             self.on_error(error)
             raise
         finally:
-            self._jobs.discard(job)
+            self._serial_jobs.discard(job)
 
     def unfinished_jobs(self) -> set[asyncio.Future[object]]:
-        """Return the jobs of `run` and `run_parallel` that are queued or running."""
-        return self._jobs | self._parallel_jobs
+        """Return the jobs of `run` and `open_or_close_logs` that are queued or running.
 
-    async def run_parallel(self, work: Callable[[], object]) -> object:
-        """Run a job that opens or closes logs. These jobs run in parallel, because file systems batch their syncs."""
+        These jobs can take long even on a healthy disk, which `server.stall_watch` must take into account.
+        """
+        return self._serial_jobs | self._opening_jobs
+
+    async def open_or_close_logs(self, work: Callable[[], object]) -> object:
+        """Run `work`, which opens or closes logs, in a thread. Return its result or raise its exception.
+
+        Unlike the jobs of `run`, several of these run in parallel, because file systems batch their syncs.
+        """
         job = self._loop.run_in_executor(self._openings, work)
-        self._parallel_jobs.add(job)
-        job.add_done_callback(self._parallel_jobs.discard)
-        # If the caller is cancelled, the thread continues. The shield keeps its job visible to `wait_for_parallel`.
+        self._opening_jobs.add(job)
+        job.add_done_callback(self._opening_jobs.discard)
+        # A thread cannot be cancelled, so the job continues if the caller is cancelled. The shield keeps the job in
+        # `_opening_jobs` until it really ends, so that a stopping broker can wait for it.
         return await asyncio.shield(job)
 
-    async def wait_for_parallel(self) -> None:
+    async def wait_for_openings_and_closings(self) -> None:
         """Wait until no log is being opened or closed, including jobs whose callers were cancelled."""
-        while self._parallel_jobs:
-            await asyncio.wait(self._parallel_jobs)
+        while self._opening_jobs:
+            await asyncio.wait(self._opening_jobs)
 
     def shutdown(self) -> None:
         """Wait for all submitted jobs and stop the threads."""
         self.syncs.shutdown()
-        self.executor.shutdown()
+        self.serial_pool.shutdown()
         self._openings.shutdown()
-        self.changes.shutdown()
-        self.spares.shutdown()
+        self.file_change_pool.shutdown()
+        self.spare_file_pool.shutdown()
         self.removals.shutdown()
         self.verification.shutdown()
         self.reads.shutdown()
-        self.trials.shutdown()
+        self.trial_write_pool.shutdown()
 
 
 def _ignore(error: OSError) -> None:

@@ -1,7 +1,13 @@
-"""Size-limited responses with one row for each resource that a request names.
+"""Builds the responses of APIs that describe many resources, without exhausting memory or blocking the event loop.
 
-A request of a few bytes can cause a response of kilobytes. Each row is therefore encoded as soon as it is built, and once
-the response is full, the remaining rows carry an error.
+Such a response has an array with one entry, or *row*, for each resource that the request names. A name of a few bytes can
+cause a row of kilobytes, so a small request could make the broker build a huge response. Handlers use
+`encode_limited_rows`, which protects the broker in two ways:
+
+- It encodes each row as soon as the row is built, so it knows the size so far. Once the rows exceed `MAX_ANSWER_BYTES`,
+  the remaining resources get a short error row instead of their description.
+- It *pauses* during a long response, which means that it lets the event loop serve other clients. A short response is
+  built at once, because most requests name only a few resources and need no task.
 """
 
 from __future__ import annotations
@@ -17,6 +23,7 @@ from strandline_broker.limits import LimitReached
 from strandline_broker.wire.primitives import EncodedRow
 
 MAX_ANSWER_BYTES = 64 << 20
+"""The most bytes of descriptions in one response. Error rows for the resources that did not fit are added to that."""
 _MAX_ROWS_WITHOUT_YIELD = 10
 """Most rows that are built without yielding. A larger response yields to the event loop after each row."""
 
@@ -33,24 +40,29 @@ def encode_limited_rows(
     error_row: Callable[[_Item, KafkaError], _Row],
     build_response: Callable[[list[EncodedRow]], Mapping[str, Any]],
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Encode one row for each of the distinct `items`, and return the response that `build_response` builds from the rows.
+    """Return a response with one row for each of the distinct `items`, or an awaitable of it if the work needs pauses.
 
-    `path` names the response array, such as `topics.partitions`. `error_row` builds the error row for an item that no
-    longer fits. For a row that takes long to build, `describe` returns a generator that yields at each pause.
+    `path` names the array of the response that holds the rows, such as `topics.partitions`. The callbacks are:
+
+    - `describe` returns the fields of an item's row. If a single row takes long to build, it returns a generator instead,
+      which yields wherever a pause is due and finally returns the fields.
+    - `error_row` returns the fields for an item that no longer fits into the response.
+    - `build_response` puts the encoded rows into the response body.
     """
     rows = _encode(request, path, items, describe, error_row)
     if len(items) > _MAX_ROWS_WITHOUT_YIELD:
-        return _with_pauses(rows, build_response)
+        return _respond_with_pauses(rows, build_response)
     encoded: list[EncodedRow] = []
     for row in rows:
         if row is None:
-            # A row needs a pause after all. Start with that pause, keep the finished rows, and continue with the rest.
-            return _with_pauses(itertools.chain([None], encoded, rows), build_response)
+            # None means that `describe` wants a pause, so the response cannot be built at once after all. Pass on that
+            # pause, the rows that are already encoded, and the rest of the iterator.
+            return _respond_with_pauses(itertools.chain([None], encoded, rows), build_response)
         encoded.append(row)
     return build_response(encoded)
 
 
-async def _with_pauses(
+async def _respond_with_pauses(
     rows: Iterator[EncodedRow | None], build_response: Callable[[list[EncodedRow]], Mapping[str, Any]]
 ) -> Mapping[str, Any]:
     """Collect the rows, and yield to the event loop after each row or pause."""

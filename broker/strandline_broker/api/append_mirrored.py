@@ -1,10 +1,22 @@
 """AppendMirrored (key 10001), version 0: Strandline's own request, which is not advertised (design section 6.8).
 
-A *following* topic is a mirror of a topic in another cluster, its *source*. The mirror's *copier* reads the source's
-batches and appends them with this request, which keeps their offsets. The request needs Write and AlterConfigs on each
-topic. Produce quotas and disk back-pressure apply, and the response waits as with `acks=all`.
+A mirror copies a topic from another cluster, its *source*, and every record must keep its offset. Produce cannot do that,
+because the leader assigns the offsets. The mirror's *copier*, a client of both clusters, therefore sends the source's
+batches with this request. The local topic is *following* while it accepts these requests and no producers. After the
+migration it is *promoted*, and the reverse applies.
 
-A task handles each request while its connection is muted, so the appends of one connection keep their order.
+The handler takes these steps for each partition of a request:
+
+1. It checks that the client has Write and AlterConfigs on the topic.
+2. It checks that the log ends at the offset that the copier expects. A retry or a second copier therefore cannot duplicate
+   a batch. If the expected end is `QUERY`, the copier only wants the partition's offsets.
+3. It validates and writes the batches, a limited number at a time. Empty batches fill any gaps between the source's
+   offsets (`log.mirrored`).
+4. It waits until the batches are committed, as Produce does with `acks=all`.
+5. After the partition's first batches, it advances the log start offset to that of the source.
+
+Produce quotas apply, and so does the throttling of a broker whose disk is filling up. A task handles each request while
+its connection is muted, so the appends of one connection keep their order.
 """
 
 from __future__ import annotations
@@ -55,17 +67,21 @@ logger = logging.getLogger(__name__)
 MAX_WAITING_BYTES: Final = 128 << 20
 """Most bytes of unfinished requests, across all clients."""
 MAX_AUDITED: Final = 10_000
-"""The pairs of connection and topic that are remembered, so that each is audited once."""
+"""How many pairs of connection and topic are remembered as audited. A forgotten pair only costs another audit line."""
 _SLICE_S: Final = 0.002
 """Time after which a request yields to the event loop between two partitions."""
 
 
 class _Append:
-    """One partition of a request, and the `replica.partition.AppendWaiter` of its batches."""
+    """The progress and the outcome of one partition of a request.
+
+    The object is also the `replica.partition.AppendWaiter` of its batches. The partition reads `acks` and
+    `waits_below_min_isr`, and calls `partition_done` when the replication has succeeded or failed.
+    """
 
     def __init__(self, request: MirroredAppend) -> None:
         self.acks = 0
-        """Becomes -1 with the last batches, whose commit implies that of the others."""
+        """0 while more batches follow, so that nothing waits. It becomes -1 (all replicas) for the last batches."""
         self.waits_below_min_isr = False
         self.request = request
         self.partition: Partition | None = None
@@ -74,8 +90,11 @@ class _Append:
         self.committed: asyncio.Future[None] | None = None
         """Set once the last batches are written. It completes when they are committed or have failed."""
         self.has_written = False
+        """Whether any write has reached the log. The request is then audited, even if a later write fails."""
         self.log_start = 0
-        """The log start offset to set after the commit, if these are the partition's first batches."""
+        """The source's log start offset if these are the partition's first batches, and otherwise 0, which changes
+        nothing.
+        """
 
     def partition_done(self, row: ProduceResult) -> None:
         """Record the outcome of the replication."""
@@ -92,7 +111,8 @@ class _Append:
         )
         partition = self.partition
         if partition is None or not partition.is_leader or partition.alignment is Alignment.LOG:
-            # There are no offsets to report, so the row must have an error.
+            # Only a leader knows the partition's offsets, and not while it is still recovering its log from the bucket. A
+            # row without offsets must have an error, or the copier would take it for a result.
             if self.error is None:
                 return row._replace(error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
             return row
@@ -118,13 +138,15 @@ class AppendMirroredHandler:
         # The unfinished requests, with their sizes in bytes.
         self._tasks: dict[asyncio.Task[None], int] = {}
         self._waiting_bytes = 0
-        self._audited: OrderedDict[tuple[Actor, bytes], None] = OrderedDict()
+        # The clients and topic ids that already have an audit line, as an ordered set with the oldest first.
+        self._audited_writers: OrderedDict[tuple[Actor, bytes], None] = OrderedDict()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Start a request, or return HOLD while it must wait for its quota. Raises DecodeError."""
         quotas, size = self._broker.quotas, len(frame)
         if quotas.on_produce and quotas.holds(connection, Limit.PRODUCE):
             return HOLD
+        # A request is always accepted if no other is waiting, so that even one above the limit can make progress.
         is_full = self._waiting_bytes > 0 and self._waiting_bytes + size > MAX_WAITING_BYTES
         if not is_full:
             # Copy the frame, because the connection reuses its buffer and the batches are patched in place.
@@ -213,7 +235,7 @@ class AppendMirroredHandler:
     async def _append(self, append: _Append, partition: Partition) -> None:
         """Validate and write the batches of one partition, a limited number at a time. Raises KafkaError."""
         request, log = append.request, partition.log
-        _check_target(partition, request)
+        _check_may_append(partition, request)
         if request.expected_end == QUERY:
             return  # the copier only wants the partition's offsets
         if request.records and self._pressure.is_rejecting:
@@ -225,17 +247,20 @@ class AppendMirroredHandler:
             batches = mirrored.validate_batches(rest, request.expected_end, log.config)
             validated_bytes = sum(header.size for header, _ in batches)
             rest = rest[validated_bytes:]
-            # A compacted topic's records get a further check. The partition may change during each await.
+            # The records of a compacted topic need a further check, which runs in a thread and returns the batches that it
+            # has not reached yet. The leader or the log end may change during any await, so the partition is checked again
+            # after each one.
             unchecked: Sequence[mirrored.MirroredBatch] = batches if log.config.compact else ()
             while unchecked:
                 unchecked = await in_thread(partial(mirrored.validate_records, unchecked, log.config))
-                _check_target(partition, request)
+                _check_may_append(partition, request)
             self._write(append, partition, batches, is_last=not rest)
             if not rest:
                 return
+            # The remaining batches must continue the ones that were just written.
             request = request._replace(expected_end=log.end_offset)
             await asyncio.sleep(0)
-            _check_target(partition, request)
+            _check_may_append(partition, request)
 
     def _write(
         self, append: _Append, partition: Partition, batches: list[mirrored.MirroredBatch], *, is_last: bool
@@ -249,8 +274,11 @@ class AppendMirroredHandler:
         records = mirrored.join_batches(batches, log.end_offset, end_offset, partition.leader_epoch)
         partition.append_mirrored(append, new_result(partition.index), records, self._broker.clock.now_ms())
         append.has_written = True
+        # One write fills only a limited gap between offsets. After a longer gap, the log ends before `end_offset`. The
+        # part that was written is then committed, and the error below tells the copier where to continue.
         is_complete = log.end_offset == end_offset
         if is_last or not is_complete:
+            # This is the request's last write to the partition. Its commit implies that of all earlier writes.
             append.acks = -1
             append.committed = asyncio.get_running_loop().create_future()
         if partition.commit():
@@ -260,7 +288,11 @@ class AppendMirroredHandler:
             raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, text)
 
     def _finish(self, append: _Append, partition: Partition) -> None:
-        """Fail an append that has timed out, or set the first log start offset."""
+        """Settle an append after the wait for its commit.
+
+        An append that is still uncommitted has timed out. Timeouts and errors are recorded like those of Produce, so that
+        lasting failures are reported to the user. After a successful first append, the log start advances to the source's.
+        """
         if append.committed is not None and not append.committed.done():
             partition.pending_appends.forget(append)
             append.error = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
@@ -274,14 +306,17 @@ class AppendMirroredHandler:
                 append.error = error
 
     def _audit(self, actor: Actor, append: _Append) -> None:
-        """Record a connection's first append to a topic, because the caller chooses offsets and ends transactions."""
+        """Write an audit line for a connection's first append to a topic.
+
+        Ordinary writes are not audited. This request is, because its caller can choose offsets and end transactions.
+        """
         assert append.partition is not None, "the batches were written"
         key = (actor, append.request.topic_id)
-        if key in self._audited:
+        if key in self._audited_writers:
             return
-        self._audited[key] = None
-        if len(self._audited) > MAX_AUDITED:
-            self._audited.popitem(last=False)
+        self._audited_writers[key] = None
+        if len(self._audited_writers) > MAX_AUDITED:
+            self._audited_writers.popitem(last=False)
         change = Change("Topic", append.partition.topic, ErrorCode.NONE, {"source": append.request.source})
         self._broker.audit.record_change(actor, "AppendMirrored", change)
 
@@ -290,8 +325,8 @@ def _may_advance_log_start(partition: Partition, offset: int) -> bool:
     return partition.is_leader and partition.log_start_offset < offset <= partition.high_watermark
 
 
-def _check_target(partition: Partition, request: MirroredAppend) -> None:
-    """Raise KafkaError unless this broker leads a following partition that the request continues."""
+def _check_may_append(partition: Partition, request: MirroredAppend) -> None:
+    """Raise KafkaError unless this broker leads the partition, the topic follows this source, and the offsets fit."""
     partition.check_leader()
     log, config = partition.log, partition.log.config
     if not config.is_following:
@@ -305,6 +340,8 @@ def _check_target(partition: Partition, request: MirroredAppend) -> None:
         raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, f"the log ends at offset {log.end_offset}")
     if not 0 <= request.source_log_start <= log.end_offset + mirrored.MAX_GAP:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"the source cannot start at {request.source_log_start}")
+    # A new copy may begin wherever the source begins. Once batches are copied, a source that begins after this log's end
+    # has deleted records that the copy lacks, and they must not be skipped silently.
     if request.source_log_start > log.end_offset and not mirrored.has_no_copied_batch(log):
         raise KafkaError(
             ErrorCode.OFFSET_OUT_OF_RANGE,

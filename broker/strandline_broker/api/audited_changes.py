@@ -1,8 +1,14 @@
-"""Describes administrative requests for the audit log: which resources they changed, how, and with which result.
+"""Turns administrative requests into lines of the audit log, which state what was changed, how, and with what result.
 
-Each API has a *describer* in `DESCRIBERS`. It reads what the client wanted from the request body, reads the result from the
-response, and yields a `Change` for each line of the log. The response is empty if the request ended without one, and the
-result is then None.
+The handlers do not write these lines themselves. `api.dispatch` calls `is_audited` before it passes a request to its
+handler, and `record_changes` once the response is known.
+
+Every API has its own layout, so each has a *describer*, a function in `DESCRIBERS`. A describer reads what the client
+wanted from the request body, reads the result from the response, and yields a `Change` for each line. A CreateTopics
+request for two topics, for example, yields two changes, each with its topic's settings and error code.
+
+A request can also end without a response, for example because its handler failed. The describer then receives an empty
+response, and yields changes whose code is None. The log shows their result as unknown.
 
 The describers copy fields by name, so a secret reaches the log only if a describer names it. Error messages are never
 copied, because they can quote a rejected value.
@@ -34,8 +40,11 @@ Body: TypeAlias = Mapping[str, Any]
 _Changes: TypeAlias = Iterator[Change]
 
 PARTITIONS_PER_LINE: Final = 100
+"""A change of more partitions is split into several lines, because the size of a line is limited."""
 COMMIT_SERIES_GAP_S: Final = 60.0
+"""The time without a commit after which a series of commits ends (see `CommitSeries`)."""
 MAX_COMMIT_SERIES: Final = 50_000
+"""The most series that are remembered. The series that has been idle for longest is forgotten first."""
 REDACTED: Final = "[redacted]"
 
 
@@ -57,9 +66,10 @@ def _acl_names(members: Iterable[ResourceType | PatternType | Operation | Permis
 
 
 _PUBLIC_CONFIGS: Final = _public_config_names()
-"""The configs whose values are logged. Any other name may be one of Kafka's passwords."""
+"""The settings whose values are logged. Others are redacted, because an unknown name may be one of Kafka's passwords."""
 _DENIALS: Final = frozenset(code for code in ErrorCode if code.name.endswith("_AUTHORIZATION_FAILED"))
 _COMMITS: Final = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
+# The names that the log shows for the numbers in requests.
 _CONFIG_RESOURCES: Final = {2: "Topic", 4: "Broker", 8: "BrokerLogger", 16: "ClientMetrics", 32: "Group"}
 _CONFIG_OPERATIONS: Final = {0: "set", 1: "delete", 2: "append", 3: "subtract"}
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
@@ -73,25 +83,30 @@ _ACL_FIELDS: Final = ("resource_type", "resource_name", "pattern_type", "princip
 def is_audited(request: Request) -> bool:
     """Return whether a request asks for an administrative change.
 
-    Five APIs also carry the routine work of applications and brokers, so the request's content decides.
+    Most APIs in `DESCRIBERS` always do, unless the client only wants its request validated. Five of them also carry the
+    routine work of applications and brokers, which would flood the log. OffsetCommit, for example, serves both a
+    consumer's progress and an administrator's reset of offsets. For these APIs, the request's content decides.
     """
     key, body = request.api_key, request.body
     if key not in DESCRIBERS:
         return False
     match key:
         case ApiKey.OFFSET_COMMIT:
-            # An empty group accepts any member id without a generation.
+            # A member of the group sends its member id and its generation, and a tool sends neither. Both are tested,
+            # because an empty group accepts any member id if the generation is negative.
             return not body.member_id or body.generation_id_or_member_epoch < 0
         case ApiKey.TXN_OFFSET_COMMIT:
-            # Versions before 3 have neither field.
+            # The same rule applies. Versions before 3 have neither field, so all their commits count.
             return not getattr(body, "member_id", "") or body.generation_id < 0
         case ApiKey.LEAVE_GROUP:
             members = getattr(body, "members", ())
+            # A consumer removes only itself, so a request for several members comes from an administrator.
             return len(members) > 1 or any(_is_removed_by_admin(member) for member in members)
         case ApiKey.INIT_PRODUCER_ID:
             # A transactional id without a producer id fences the previous producer.
             return body.transactional_id is not None and getattr(body, "producer_id", -1) < 0
         case ApiKey.WRITE_TXN_MARKERS:
+            # Coordinators write markers through the inter-broker listener. Any other sender ends a transaction by hand.
             return not request.connection.listener.internal
     return not getattr(body, "validate_only", False)
 
@@ -109,15 +124,19 @@ class _LastCommit(NamedTuple):
 
 
 class CommitSeries:
-    """Recognizes the progress of consumers that assign their own partitions, whose commits look like offset resets.
+    """Keeps the routine commits of consumers that assign their own partitions out of the audit log.
 
-    A series consists of one connection's commits for a partition and group. It ends when the offset decreases, or after
-    `COMMIT_SERIES_GAP_S` without a commit. Only the start of a series is a change, so a forgotten series costs one line.
+    Such a consumer is not a member of its group, so each of its commits looks like a tool's reset of offsets. The
+    difference is that a consumer commits again and again, with offsets that do not decrease.
+
+    A *series* consists of one connection's commits for one group and partition. It ends when the offset decreases, or
+    after `COMMIT_SERIES_GAP_S` without a commit. Only the commit that starts a series is logged. Forgetting a series is
+    therefore safe, and only causes one additional line.
     """
 
     def __init__(self) -> None:
-        # By series, oldest first. The key is a hash of the client, the group and the topic, and the partition index.
-        # It holds a hash because names can be long.
+        # The last commit of each series, oldest first. The key is a pair of a hash and the partition index. The hash
+        # stands for the client, the group and the topic, whose names could take much memory.
         self._last: OrderedDict[tuple[int, int], _LastCommit] = OrderedDict()
 
     def extend(self, actor: Actor, commit: Change, now: float) -> bool:
@@ -153,8 +172,13 @@ def record_changes(broker: BrokerApi, commits: CommitSeries, request: Request, r
         broker.audit.record_change(actor, operation, Change("Cluster", CLUSTER_NAME, None))
 
 
-class _Codes:
-    """The error codes of a response by resource. An error of the whole response applies to every resource."""
+class _ErrorCodes:
+    """Looks up the result that a response reports for each resource.
+
+    `rows` pairs each entry of the response with a key that the describer chooses, such as a topic's name or a position in
+    the request. An error of the whole response applies to every key. A key without an entry has the code None, which means
+    that the result is unknown.
+    """
 
     def __init__(self, response: Body, rows: Iterable[tuple[object, Body]]) -> None:
         self._error: int | None = response.get("error_code")
@@ -168,20 +192,20 @@ class _Codes:
         return self._error or self._codes.get(key)
 
 
-def _codes_by_name(response: Body, array: str, name_field: str) -> _Codes:
+def _codes_by_name(response: Body, array: str, name_field: str) -> _ErrorCodes:
     """Return the codes of the rows in `response[array]`, by the value of their `name_field`."""
     rows = [(row[name_field], row) for row in response.get(array, ())]
-    return _Codes(response, rows)
+    return _ErrorCodes(response, rows)
 
 
-def _partition_codes(response: Body, array: str, topic_field: str) -> _Codes:
+def _partition_codes(response: Body, array: str, topic_field: str) -> _ErrorCodes:
     """Return the codes of the topics in `response[array]`, by the topic's `topic_field` and the partition index."""
     rows = []
     for topic in response.get(array, ()):
         for row in topic["partitions"]:
             key = (topic[topic_field], row["partition_index"])
             rows.append((key, row))
-    return _Codes(response, rows)
+    return _ErrorCodes(response, rows)
 
 
 class _PartitionChange(NamedTuple):
@@ -192,10 +216,11 @@ class _PartitionChange(NamedTuple):
 
 
 def _lines_by_result(template: Change, field: str, changes: Iterable[_PartitionChange]) -> _Changes:
-    """Group the changes of partitions into lines that have one result each.
+    """Combine the changes of many partitions into few lines, each of which has a single error code.
 
-    Each line is `template` with one more detail, named `field`. If `field` is "partitions", the detail lists the indexes.
-    Otherwise it maps each index to its new value.
+    Each line is `template` with that code and one more detail, which is named `field`. The field "partitions" lists only
+    the indexes, as in `[0, 1]`. Any other field, such as "offsets", maps each index to its new value, as in `{0: 17, 1:
+    42}`.
     """
     changes_by_code: defaultdict[int | None, list[_PartitionChange]] = defaultdict(list)
     for change in changes:
@@ -208,7 +233,7 @@ def _lines_by_result(template: Change, field: str, changes: Iterable[_PartitionC
             yield template._replace(code=code, details=details)
 
 
-def _config_value(config: Any) -> str | None:
+def _loggable_value(config: Any) -> str | None:
     if config.value is None or config.name in _PUBLIC_CONFIGS:
         value: str | None = config.value
         return value
@@ -224,7 +249,7 @@ def _create_topics(body: Any, response: Body, _: ClusterCache) -> _Changes:
         details = {
             "partition_count": len(topic.assignments) or topic.num_partitions,
             "replication_factor": topic.replication_factor,
-            "configs": {config.name: _config_value(config) for config in topic.configs},
+            "configs": {config.name: _loggable_value(config) for config in topic.configs},
         }
         yield Change("Topic", topic.name, codes[topic.name], details)
 
@@ -251,12 +276,13 @@ def _delete_records(body: Any, response: Body, _: ClusterCache) -> _Changes:
     # Each entry of a repeated partition takes effect and has its own result, so results are matched by position.
     for topic_position, topic in enumerate(body.topics):
         results = response["topics"][topic_position]["partitions"] if response else ()
-        codes = _Codes(response, enumerate(results))
+        codes = _ErrorCodes(response, enumerate(results))
         rows = [
             _PartitionChange(entry.partition_index, codes[position], entry.offset)
             for position, entry in enumerate(topic.partitions)
         ]
-        # A line keeps a partition's last offset, which must be the highest. -1 means the high watermark.
+        # A line shows only the last of a partition's offsets, and the highest one decides what is deleted. Sort so that it
+        # comes last. The offset -1 stands for the high watermark, so it counts as the highest.
         rows.sort(key=lambda row: (row.partition, row.value == -1, row.value))
         yield from _lines_by_result(Change("Topic", topic.name, None), "offsets", rows)
 
@@ -301,12 +327,12 @@ def _alter_configs(body: Any, response: Body, _: ClusterCache) -> _Changes:
     for row in response.get("responses", ()):
         key = (row["resource_type"], row["resource_name"])
         rows.append((key, row))
-    codes = _Codes(response, rows)
+    codes = _ErrorCodes(response, rows)
     for resource in body.resources:
         details: defaultdict[str, dict[str, str | None]] = defaultdict(dict)
         for config in resource.configs:
             operation = _CONFIG_OPERATIONS.get(getattr(config, "config_operation", 0), "invalid")
-            details[operation][config.name] = _config_value(config)
+            details[operation][config.name] = _loggable_value(config)
         kind, name = resource.resource_type, resource.resource_name
         yield Change(_CONFIG_RESOURCES.get(kind, "Unknown"), name, codes[kind, name], details)
 
@@ -320,7 +346,7 @@ def _update_features(body: Any, response: Body, _: ClusterCache) -> _Changes:
 # -- ACLs, quotas and credentials ----------------------------------------------------------------------------------------
 
 
-def _acl(code: int | None, fields: Iterable[Any], operation: int, permission: int) -> Change:
+def _acl_change(code: int | None, fields: Iterable[Any], operation: int, permission: int) -> Change:
     """Describe an ACL or a filter, whose `fields` are in the order of `_ACL_FIELDS`."""
     kind, name, pattern, principal, host = fields
     acl = {
@@ -334,24 +360,24 @@ def _acl(code: int | None, fields: Iterable[Any], operation: int, permission: in
 
 
 def _create_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _Codes(response, enumerate(response.get("results", ())))
+    codes = _ErrorCodes(response, enumerate(response.get("results", ())))
     for position, acl in enumerate(body.creations):
         fields = acl.resource_type, acl.resource_name, acl.resource_pattern_type, acl.principal, acl.host
-        yield _acl(codes[position], fields, acl.operation, acl.permission_type)
+        yield _acl_change(codes[position], fields, acl.operation, acl.permission_type)
 
 
 def _delete_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
     """Yield each ACL that matched, and each filter that failed."""
     results = response.get("filter_results", ())
-    codes = _Codes(response, enumerate(results))
+    codes = _ErrorCodes(response, enumerate(results))
     for position, acl_filter in enumerate(body.filters):
         if codes[position] != ErrorCode.NONE:
             fields = [getattr(acl_filter, f"{field}_filter") for field in _ACL_FIELDS]
-            yield _acl(codes[position], fields, acl_filter.operation, acl_filter.permission_type)
+            yield _acl_change(codes[position], fields, acl_filter.operation, acl_filter.permission_type)
     for result in results:
         for row in result.get("matching_acls", ()):
             fields = [row[field] for field in _ACL_FIELDS]
-            yield _acl(row["error_code"], fields, row["operation"], row["permission_type"])
+            yield _acl_change(row["error_code"], fields, row["operation"], row["permission_type"])
 
 
 def _alter_quotas(body: Any, response: Body, _: ClusterCache) -> _Changes:
@@ -359,7 +385,7 @@ def _alter_quotas(body: Any, response: Body, _: ClusterCache) -> _Changes:
     for row in response.get("entries", ()):
         entity = frozenset((part["entity_type"], part["entity_name"]) for part in row["entity"])
         rows.append((entity, row))
-    codes = _Codes(response, rows)
+    codes = _ErrorCodes(response, rows)
     for entry in body.entries:
         parts = [(part.entity_type, part.entity_name) for part in entry.entity]
         entity_name = ",".join(_entity_part_text(kind, name) for kind, name in parts)
@@ -389,13 +415,14 @@ def _delete_groups(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _remove_members(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _Codes(response, enumerate(response.get("members", ())))
+    codes = _ErrorCodes(response, enumerate(response.get("members", ())))
     for position, member in enumerate(body.members):
         details = {"member_id": member.member_id, "group_instance_id": member.group_instance_id}
         yield Change("Group", body.group_id, codes[position], details)
 
 
 def _commit_offsets(body: Any, response: Body, view: ClusterCache) -> _Changes:
+    """Describe committed offsets. Newer versions of OffsetCommit identify a topic by its id instead of its name."""
     by_id = any(hasattr(topic, "topic_id") for topic in body.topics)
     codes = _partition_codes(response, "topics", "topic_id" if by_id else "name")
     for topic in body.topics:
@@ -483,4 +510,7 @@ DESCRIBERS: Final[Mapping[ApiKey, Callable[[Any, Body, ClusterCache], _Changes]]
     ApiKey.INIT_PRODUCER_ID: _fence_producers,
     ApiKey.WRITE_TXN_MARKERS: _write_markers,
 }
-"""The APIs that make administrative changes. Metadata records the topics that it auto-creates itself."""
+"""The describer of each API that makes administrative changes.
+
+Metadata can also create topics, but is not listed, because its handler records those creations itself.
+"""

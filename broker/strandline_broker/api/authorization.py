@@ -1,24 +1,32 @@
-"""Authorizes each resource that a request names.
+"""Decides whether a client may perform an operation on a resource, and reports denials.
 
-`Access` applies the cluster's ACLs (`security.acl`), which it reads from the cluster view. It allows everything in three
-cases:
+Each broker has one `Access`, which handlers call for every resource that a request names. The methods differ in what
+happens if the client lacks the permission:
+
+    check    raises the KafkaError, for a handler that stops at the denial
+    denial   returns the KafkaError, for a handler that puts it into one entry of its response
+    may      returns False and reports nothing, for a handler that filters a listing
+
+An unauthorized client must not learn which resources exist. Handlers therefore authorize before they look anything up, and
+omit unauthorized resources that the client did not name.
+
+`Access` applies the cluster's ACLs, which it reads from the *view*, this broker's cached copy of the cluster state. It
+allows everything in three cases:
 
 - Authorization is off: neither `Cluster.spec.authorization` nor the broker's `authorizer_class_name` is set.
 - The connection uses the inter-broker listener, where only brokers can authenticate. No ACL or principal name gives a
   client that status.
 - The principal is a super user.
 
-Authorization fails closed. Until the broker has read the ACLs, it serves only super users. The settings of a deleted
-Cluster stay in effect. A broker that has not seen the final version of a deleted Cluster cannot know that authorization was
-off, so it allows only what ACLs allow. Administrative requests must also pass `Cluster.spec.kafkaAdmin`.
+When in doubt, the broker denies. Until it has read the ACLs, it serves only super users. If the Cluster resource is
+deleted, its last settings stay in effect. A broker that never saw those last settings cannot know whether authorization
+was off, so it allows only what ACLs allow.
 
-An unauthorized client must not learn which resources exist. Handlers therefore authorize before they look anything up, and
-omit unauthorized resources that the client did not name. A denial uses Kafka's error code, is counted, and is logged at a
-limited rate.
+Produce and Fetch need a decision for every topic of every request, so each connection caches its grants in a
+`ConnectionPermissions` until the ACLs change. Denials are never cached, and the topic caches admit only existing topics,
+because a client can invent any number of names.
 
-`ConnectionPermissions` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the
-connection caches grants until the ACLs change. It never caches a denial, or a topic that does not exist, because the client
-chooses those names. Responses also report permissions as bit fields (KIP-430).
+`Cluster.spec.kafkaAdmin` further restricts administrative requests. Their handlers check that separately.
 
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
@@ -47,12 +55,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 NOT_REQUESTED: Final = -(1 << 31)
-"""Value of an authorized operations field that the client did not request."""
+"""What a response has in its field for authorized operations (KIP-430) if the client did not ask for them."""
 MAX_DECISIONS: Final = 20_000
-"""Existing topics that one connection caches as readable, and as writable."""
+"""The most topics that one connection caches as readable, and likewise as writable. A full cache is emptied."""
 MAX_RECENT_GRANTS: Final = 32
 """Other allowed operations that one connection caches, such as those on its group and its transactional id."""
 _MAX_CACHED_NAME_LENGTH: Final = 255
+"""Grants for longer names are not cached, so that a client cannot fill the broker's memory with long names."""
 
 TopicKey = str | bytes
 """A topic's name or id."""
@@ -105,20 +114,32 @@ _DENIAL_CODES: Final = {
     ResourceType.USER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
 }
 _NONE_DENIED: Final[Mapping[TopicKey, KafkaError]] = {}
+"""The usual result of `Access.denied_topics`. It is shared, so that Produce and Fetch allocate nothing for it."""
 _SERVICE_ACCOUNT: Final = re.compile("system:serviceaccount:([^:]+):([^:]+)")
 
 
 class ConnectionPermissions:
-    """The permissions of one connection. Valid until the ACLs or the connection's principal change."""
+    """The permissions of one connection, with caches of the operations that it was allowed.
 
-    __slots__ = ("_granted", "_host", "authorizer", "is_super_user", "principal", "readable", "writable")
+    The object is valid for one `authorizer` and one `principal`. `Access.permissions` replaces it when either changes.
+    """
+
+    __slots__ = (
+        "_host",
+        "_recent_grants",
+        "authorizer",
+        "is_super_user",
+        "principal",
+        "readable",
+        "writable",
+    )
 
     def __init__(self, authorizer: Authorizer, principal: str, host: str) -> None:
         self.authorizer = authorizer
         self.principal = principal
         self.is_super_user = authorizer.is_super_user(principal)
         self._host = host
-        self._granted: set[tuple[AccessRequirement, str]] = set()
+        self._recent_grants: set[tuple[AccessRequirement, str]] = set()
         self.readable: set[TopicKey] = set()
         """Cached topics that the connection may read, by name or id as requests give them."""
         self.writable: set[TopicKey] = set()
@@ -126,16 +147,16 @@ class ConnectionPermissions:
 
     def may(self, permission: AccessRequirement, name: str) -> bool:
         """Return whether the connection has the permission on the named resource."""
-        if (permission, name) in self._granted:
+        if (permission, name) in self._recent_grants:
             return True
         if not self.authorizer.allows(
             self.principal, self._host, permission.operation, permission.resource_type, name
         ):
             return False
         if len(name) <= _MAX_CACHED_NAME_LENGTH:
-            if len(self._granted) >= MAX_RECENT_GRANTS:
-                self._granted.clear()
-            self._granted.add((permission, name))
+            if len(self._recent_grants) >= MAX_RECENT_GRANTS:
+                self._recent_grants.clear()
+            self._recent_grants.add((permission, name))
         return True
 
     def may_any(self, permission: AccessRequirement) -> bool:
@@ -146,11 +167,23 @@ class ConnectionPermissions:
 
 
 def _has_recovery_hold(obj: object) -> bool:
+    """Return whether `obj` is a ClusterState with a recovery hold.
+
+    A hold can replace the Cluster's `authorization` with recorded settings, so a change of the hold matters here.
+    """
     return isinstance(obj, ClusterState) and bool(obj.recovery.hold)
 
 
 class Access:
-    """The authorizer of one broker. The Cluster's spec takes precedence over the broker's `configured` settings."""
+    """The authorizer of one broker.
+
+    `configured` holds the authorization settings from the broker's own configuration, or None if it has none. They apply
+    unless the Cluster's spec has such settings.
+
+    The ACLs are compiled into an `Authorizer` on demand. A change of the ACLs or the settings only discards that object,
+    and the next check builds a new one. Each connection then notices that its cached permissions belong to an old
+    authorizer.
+    """
 
     def __init__(
         self,
@@ -195,6 +228,7 @@ class Access:
         return Authorization(super_users)
 
     def _reload(self) -> None:
+        """Build the authorizer from the current settings and ACLs, or note that authorization is off."""
         settings = self._settings()
         self.is_on = settings is not None
         if settings is None:
@@ -203,9 +237,11 @@ class Access:
         rule_objects = self._view.access_rules()
         are_rules_loaded = rule_objects is not None
         rules = (rule for part in rule_objects or () for rule in part.rules)
+        # Before the ACLs are loaded, every resource would seem to have no ACL, and this setting would allow everything.
         allow_if_no_rule = settings.allow_if_no_rule and are_rules_loaded
         self._authorizer = Authorizer(rules, settings.super_users, allow_if_no_rule=allow_if_no_rule)
-        # The view sends no notification when it finds that there are no ACLs, so rebuild until the ACLs are loaded.
+        # The view sends no notification if its first listing finds no ACLs. Until the ACLs are loaded, the authorizer
+        # therefore stays marked as outdated, and each check builds it again.
         self._is_current = are_rules_loaded
 
     @property
@@ -216,7 +252,10 @@ class Access:
         return self._authorizer is not None
 
     def permissions(self, connection: Connection) -> ConnectionPermissions | None:
-        """Return the permissions of a connection, or None if it is unrestricted."""
+        """Return the permissions of a connection, or None if the connection may do everything.
+
+        That is the case if authorization is off, and for other brokers and super users.
+        """
         permissions: ConnectionPermissions | None = connection.permissions
         if (
             permissions is None
@@ -288,7 +327,11 @@ class Access:
     def has_cached_write_access(
         self, connection: Connection, topics: Iterable[tuple[TopicKey, object]]
     ) -> bool:
-        """Return whether write permission is cached for all these topics. If it is not, call `denied_topics`."""
+        """Return whether the connection is already known to be allowed to write to all these topics.
+
+        This is the fast path of Produce. `topics` holds the request's pairs of a topic and its data. False is not a
+        denial, and only means that the caller must call `denied_topics`.
+        """
         permissions = self.permissions(connection)
         if permissions is not None:
             for key, _ in topics:
@@ -299,9 +342,10 @@ class Access:
     def denied_topics(
         self, connection: Connection, permission: AccessRequirement, keys: Collection[TopicKey]
     ) -> Mapping[TopicKey, KafkaError]:
-        """Return the topics among `keys` that a connection may not read (`READ_TOPIC`) or write (`WRITE_TOPIC`).
+        """Return the error for each topic in `keys` that a connection may not access, and cache the allowed topics.
 
-        Unknown topic ids are omitted, because they have no name to authorize and reveal nothing.
+        `permission` must be `READ_TOPIC` or `WRITE_TOPIC`. Each denial is logged and counted. An unknown topic id is not
+        denied, because it has no name to authorize and reveals nothing.
         """
         permissions = self.permissions(connection)
         if permissions is None:
@@ -335,7 +379,10 @@ class Access:
     def operations(
         self, connection: Connection, resource_type: ResourceType, name: str = CLUSTER_NAME
     ) -> int:
-        """Return the operations that a connection may perform on a resource, as a bit field."""
+        """Return the operations that a connection may perform on a resource, for responses that report them (KIP-430).
+
+        The result is a bit field, in which bit `n` stands for the operation with the wire value `n`.
+        """
         permissions = self.permissions(connection)
         if permissions is None:
             return ALL_OPERATIONS[resource_type]

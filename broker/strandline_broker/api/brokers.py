@@ -1,11 +1,17 @@
-"""Selects the brokers that responses advertise to clients.
+"""Decides what responses tell clients about the brokers: their addresses, their availability and their features.
 
-A broker is advertised if its Lease is held and its state is `running` or `draining`. Its address is that of the listener
-which the client connected to.
+Each broker holds a *Lease*, an object in the cluster store that it keeps renewing. The Lease has the broker's state and
+the addresses of its listeners. A client is given the addresses for the listener that the client itself connected to.
 
-A broker whose machine is lost keeps its Lease, which becomes *stale*. Once the controller has moved its leaderships, the
-broker is *fenced* and is omitted, as in Kafka. Clients would otherwise wait for it when they list groups or transactions.
-A stale leader is still advertised, because it may have lost only its connection to the store.
+A broker whose machine is lost cannot release its Lease, so a Lease that is held does not prove that the broker runs:
+
+| term | meaning | advertised to clients |
+|---|---|---|
+| *live* | The Lease is held, and the state is `running` or `draining`. | yes, unless it is fenced |
+| *stale* | The Lease is held, but is no longer renewed. | yes, because it may have lost only the store |
+| *fenced* | It is stale, and leads no partition any more. | no, as in Kafka |
+
+If a fenced broker were advertised, clients would wait for it whenever they list groups or transactions.
 
 The responding broker (`own_id`) always lists itself, although the store may still show its previous run or its startup. A
 client that receives an empty broker list drops the broker it is connected to, and librdkafka never recovers from that.
@@ -23,7 +29,7 @@ from strandline_cluster.formats import FORMAT_5
 from strandline_cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
 from strandline_cluster.view import ClusterView
 
-_SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
+_SERVING_PHASES = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 
 
 class BrokerAddress(NamedTuple):
@@ -37,7 +43,7 @@ class BrokerAddress(NamedTuple):
 
 def is_live(lease: BrokerLease | None) -> bool:
     """Return whether a broker's Lease shows that it is running and has finished recovery."""
-    return lease is not None and lease.held and lease.state in _SERVING
+    return lease is not None and lease.held and lease.state in _SERVING_PHASES
 
 
 def live_ids(view: ClusterView, own_id: int) -> frozenset[int]:
@@ -66,25 +72,30 @@ def transaction_version(view: ClusterCache) -> int:
     Stopped brokers are ignored, because they may restart with any version.
     """
     if not view.leases and view.detects_rollbacks:
-        return EPOCH_PER_TRANSACTION  # the store has lost the Leases
+        # Not even this broker has a Lease, so the store has lost them. Rollback detection is newer than transactions, so
+        # its presence still proves that all brokers support them.
+        return EPOCH_PER_TRANSACTION
     return min((lease.transaction_version for lease in view.leases.values() if lease.held), default=0)
 
 
 def group_version(view: ClusterCache) -> int:
-    """Return 1 if every broker, even one that is down, can load consumer groups (KIP-848), and 0 otherwise."""
+    """Return the level of Kafka's feature for the new consumer group protocol (KIP-848): 1 for on, or 0 for off.
+
+    The cluster's format version shows what every broker can load, even a broker that is currently down.
+    """
     return int(view.format_version >= FORMAT_5)
 
 
 def share_version(view: ClusterCache) -> int:
-    """Return 1 if every broker, even one that is down, supports share groups (KIP-932), and 0 otherwise."""
+    """Return the level of Kafka's feature for share groups (KIP-932), by the same rule as `group_version`."""
     return int(view.format_version >= FORMAT_5)
 
 
 def controller_id(view: ClusterView, listener: str, own_id: int, stale: AbstractSet[int]) -> int:
-    """Return the broker that clients send admin requests to, or -1.
+    """Return the broker to report as Kafka's controller, to which clients send admin requests, or -1 if there is none.
 
-    Every broker accepts admin requests, so this is the live broker with the lowest id. Admin clients try no other
-    broker, so the `stale` brokers come last.
+    In Strandline every broker accepts admin requests, so this is simply the live broker with the lowest id. An admin
+    client tries no other broker, so one of the `stale` brokers, which may be down, is chosen only as a last resort.
     """
     broker_ids = [broker.broker_id for broker in live_brokers(view, listener, own_id)]
     fresh_ids = [broker_id for broker_id in broker_ids if broker_id not in stale]
@@ -94,7 +105,10 @@ def controller_id(view: ClusterView, listener: str, own_id: int, stale: Abstract
 
 
 def leader_endpoints(view: ClusterView, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:
-    """Return the addresses of `leaders` for the hints of KIP-951. Clients ignore a leader without an address."""
+    """Return the addresses of `leaders`, for an error response that names a partition's new leader (KIP-951).
+
+    Such a hint saves the client a Metadata request. Clients ignore a hint whose leader has no address in the response.
+    """
     return [broker for broker in live_brokers(view, listener) if broker.broker_id in leaders]
 
 
@@ -103,8 +117,9 @@ def offline_replicas(
 ) -> list[int]:
     """Return the replicas of a partition to report as offline.
 
-    `stale` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Until it is fenced,
-    such a broker is reported as online if it is in the ISR and the partition has a leader.
+    A replica is offline if its broker is not among the `reachable` ones. `stale` holds the brokers that have stopped
+    renewing their Leases (`ClusterView.stale_brokers`). Such a broker may have lost only its connection to the store, so
+    its replica still counts as online while it is in the ISR of a partition that has a leader.
     """
     in_sync = state.isr_ids if state.leader != NO_LEADER else ()
     offline = []

@@ -1,17 +1,23 @@
 """Applies the admin requests of Kafka clients by writing objects to the cluster store.
 
-Kafka's controller would append a record to its metadata log. Strandline keeps the desired state in these objects:
+Kafka's controller would append a record to its metadata log. Strandline keeps the desired state in the *cluster store*,
+usually the Kubernetes API server, and the broker that receives a request writes to the store itself:
 
 - *Topic*: topics, their settings and their replication factor (`api.topic_changes`).
 - *PartitionSet*: elections, reassignments and the throttles of internal topics (`api.partition_changes`).
 - *ClusterState*: dynamic broker and group configurations (this module).
-- *AccessRules*: ACLs and quotas (this module). Those of Kafka clients are kept in separate objects from those of other
-  sources.
+- *AccessRules*: ACLs and quotas (this module). One object holds a limited number of ACLs, so they are spread over several
+  objects, called *parts*. What Kafka clients have set is kept in other parts than what User resources declare.
 
-Every change of an object is a compare-and-swap in `run_change`: read the latest object, compute the change, write it with a
-precondition, and retry on a conflict. A `decide` callback computes the change, so it may run several times. It raises
-KafkaError to reject the request. After the write, the request waits until this broker's view shows the effect, so that the
-client reads its own write.
+Other brokers and the operator write to the same objects, so every change is a compare-and-swap:
+
+1. Read the latest object from the store.
+2. Compute the change, or raise KafkaError to reject the request.
+3. Write the change, on the condition that the data it was computed from is unchanged.
+4. If the condition fails, start again (`run_change`). The code of step 2, often a callback named `decide`, may therefore
+   run several times.
+5. Wait until the change appears in the *view*, this broker's cached copy of the store (`wait_until_seen`). Requests are
+   served from the view, so the client could otherwise fail to read its own write.
 """
 
 from __future__ import annotations
@@ -67,12 +73,13 @@ BROKER_SECTION, GROUP_SECTION = "brokerConfigs", "groupConfigs"
 MAX_GROUPS = 500
 """Most groups with their own configuration. All of them are stored in a single object."""
 MAX_NAME_BYTES = MAX_GROUP_NAME_BYTES
-"""Longest name of such a group, the same as for topics."""
+"""The longest name of a group with its own configuration. Topic names have the same limit."""
 
 MAX_RULES_OF_CLIENTS = 10_000
 """Most ACLs that Kafka clients may create."""
 
 _VIEW_WAIT_S = 2.0
+"""The longest time that a response waits for the view to show a stored change."""
 CONCURRENT_CHANGES = (Conflict, NotFound, AlreadyExists)
 """Errors which show that an object was modified, deleted or created concurrently."""
 
@@ -129,6 +136,8 @@ async def write_configs(broker: BrokerApi, section: str, key: str, decide: Decid
             return None
         check_group_limit(state, section, key, new)
         path = pointer("spec", section, key)
+        # Only this entry must be unchanged, so changes to other brokers or groups cause no conflict. An empty
+        # configuration is not stored, and None tests that the entry is absent.
         tests: list[Test] = [(path, dict(old) or None)]
         operations: list[Operation] = []
         if new:
@@ -136,6 +145,8 @@ async def write_configs(broker: BrokerApi, section: str, key: str, decide: Decid
         else:
             operations.append({"op": "remove", "path": path})
         if (section, key) == (BROKER_SECTION, ALL_BROKERS):
+            # The operator delays a shorter default retention for a grace period, but Kafka clients expect their change to
+            # apply at once. The same write therefore approves the change (`api.retention_approval`).
             approval = approve_defaults(broker.view, state, new)
             tests += approval.tests
             operations += approval.operations
@@ -194,7 +205,8 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
     """
 
     async def attempt() -> None:
-        stored = await _list_rules(broker)
+        stored = await _read_stored_rules(broker)
+        # An earlier attempt may have written some parts before it met a conflict. Its ACLs now count as existing.
         existing = {rule for part in stored.of_clients for rule in part.rules}
         added = [rule for rule in dict.fromkeys(rules) if rule not in existing]
         if len(existing) + len(added) > MAX_RULES_OF_CLIENTS:
@@ -218,7 +230,10 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
 
 
 def _parts_with_room(cluster: str, stored: _StoredRules) -> Iterator[AccessRules]:
-    """Yield the stored objects that can take more ACLs of clients, and then new objects without end."""
+    """Yield the parts that can take more ACLs of clients: first the stored ones that are not full, then empty ones.
+
+    The new parts are not stored yet. There is no end to them, so the caller must stop when it has placed all its ACLs.
+    """
     for part in stored.of_clients:
         if len(part.rules) < MAX_RULES:
             yield part
@@ -230,7 +245,7 @@ def _parts_with_room(cluster: str, stored: _StoredRules) -> Iterator[AccessRules
 async def read_client_rules(broker: BrokerApi) -> list[AccessRules]:
     """Read the ACLs of Kafka clients from the store, because the view may lag. Raises KafkaError(REQUEST_TIMED_OUT)."""
     try:
-        stored = await _list_rules(broker)
+        stored = await _read_stored_rules(broker)
     except Unavailable as error:
         raise unreachable(error) from error
     return stored.of_clients
@@ -238,19 +253,21 @@ async def read_client_rules(broker: BrokerApi) -> list[AccessRules]:
 
 async def delete_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
     """Delete ACLs that Kafka clients created, and wait until the view shows it. Raises KafkaError(REQUEST_TIMED_OUT)."""
-    not_stored = set(rules)
+    never_seen_in_store = set(rules)
 
     async def attempt() -> None:
-        stored = await _list_rules(broker)
+        stored = await _read_stored_rules(broker)
         for part in stored.of_clients:
-            not_stored.difference_update(part.rules)
+            never_seen_in_store.difference_update(part.rules)
             kept = tuple(rule for rule in part.rules if rule not in rules)
             if kept != part.rules:
                 await _write_rules(broker, part, kept)
 
     await run_change("The ACLs", attempt, CONCURRENT_CHANGES)
     await wait_until_seen(broker, lambda view: _rules_in(view, CREATED_BY_KAFKA_ADMIN).isdisjoint(rules))
-    if not_stored & _rules_in(broker.view, CREATED_BY_KAFKA_ADMIN):
+    # The view can still hold an ACL whose object has disappeared from the store or has become unreadable. The attempts
+    # above could not delete such an ACL, and this broker still enforces it, so the request must not report success.
+    if never_seen_in_store & _rules_in(broker.view, CREATED_BY_KAFKA_ADMIN):
         raise KafkaError(
             ErrorCode.REQUEST_TIMED_OUT,
             "This broker still enforces a matching ACL whose AccessRules object is missing, malformed or has changed; "
@@ -331,13 +348,16 @@ async def _write_quotas(broker: BrokerApi, part: AccessRules, quotas: tuple[Quot
 
 
 class _StoredRules(NamedTuple):
+    """The AccessRules objects that the store holds at the moment."""
+
     of_clients: list[AccessRules]
     """The objects that hold the ACLs which Kafka clients of this cluster have created."""
     all_names: set[str]
     """The names of all AccessRules objects, which a new object cannot have."""
 
 
-async def _list_rules(broker: BrokerApi) -> _StoredRules:
+async def _read_stored_rules(broker: BrokerApi) -> _StoredRules:
+    """Read the AccessRules objects from the store, because a change must not start from a view that may lag."""
     objects, _ = await broker.store.list(ACCESS_RULES)
     of_clients = []
     for obj in objects:

@@ -1,17 +1,23 @@
-"""Throttles clients that exceed their quota on this broker (`security.quotas`).
+"""Slows down the clients that exceed their quota on this broker.
 
-Quotas are stored in AccessRules objects, which every broker watches. A client over its quota is still served, but the
-response reports a delay (`throttle_time_ms`) and the connection is muted for that time (KIP-219). Inter-broker connections
-are exempt.
+A quota limits the bytes that a client produces or fetches, the time that its requests take, or its *mutations*, which are
+creations and deletions of partitions. A *meter* measures the usage under one limit, and computes how long the client must
+pause to get back within it. `security.quotas` has the meters and that arithmetic. This module finds the meters of each
+connection and enforces the pauses. The handlers call it with what each request has used.
 
-Muting alone would not limit a client that reconnects. A fetch that would exceed the quota therefore gets an empty response,
-as in Kafka. For the other limits, a new connection first waits out the pause of the quota that it shares (`holds`).
+A client over its quota is still served. The response reports the pause (`throttle_time_ms`), and the connection is *muted*
+for that time, which means that the broker handles none of its requests (KIP-219). Other brokers are exempt.
 
-All users of a tenant also share the tenant's byte rates, which the ClusterState records. A user's own quota cannot raise
-them.
+Muting alone would not limit a client that simply reconnects. A fetch that would exceed the quota therefore gets an empty
+response, as in Kafka. For the other limits, the meter remembers when its pause ends, and the first request of a new
+connection waits until then (`ClientQuotas.holds`).
 
-If no quota is set, a request only tests `on_produce`, `on_fetch` or `on_request`. Each connection caches its meters until
-the quotas change.
+Quotas have two sources. Those of users and client ids are stored in AccessRules objects. A *tenant*, a Kubernetes
+namespace that shares the cluster with others, can also have byte rates, which the ClusterState records. All users of the
+tenant share those rates, and a user's own quota cannot raise them.
+
+Quotas cost almost nothing while none is set, because a request then only tests `on_produce`, `on_fetch` or `on_request`.
+Otherwise each connection caches its meters until the quotas change.
 """
 
 from __future__ import annotations
@@ -37,22 +43,26 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 FIRST_STRICT_VERSION: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3, ApiKey.DELETE_TOPICS: 5}
-"""The first version of each mutation that is rejected over the quota (KIP-599). Older versions are only delayed."""
+"""For each API that creates or deletes partitions, the first version that is *strict* (KIP-599).
+
+A strict request is rejected while the quota is exhausted. Older clients do not know that error, so they are only delayed.
+"""
 _MAX_REQUEST_PAUSE_S: Final = 1.0
+"""The longest pause for exceeding the quota on request time, as in Kafka."""
 
 
 def quotas_in(view: ClusterCache) -> list[Quota]:
     """Return the effective quota of each entity. A User resource overrides a quota that a Kafka client set."""
     quotas_by_entity = {}
-    # The source whose name sorts last wins.
+    # A later entry replaces an earlier one, so the order of the `managed_by` names gives User resources precedence.
     for part in sorted(view.access_rules() or (), key=lambda part: part.managed_by):
         for quota in part.quotas:
             quotas_by_entity[quota.entity] = quota
     return list(quotas_by_entity.values())
 
 
-def _quota_source(obj: object) -> object:
-    """Return the part of an object that defines quotas, or None."""
+def _quota_definitions(obj: object) -> object:
+    """Return the field of a store object that defines quotas, or None. Comparing it shows whether a change matters here."""
     if isinstance(obj, AccessRules):
         return obj.quotas or None
     if isinstance(obj, ClusterState):
@@ -99,6 +109,7 @@ class _ConnectionMeters:
         self.generation = generation
         self.principal = connection.principal
         self.client_id = connection.client_id
+        # A principal from a certificate can be spelled in several ways, and a quota may use any of them.
         user, *aliases = (_user_name(spelling) for spelling in spellings(connection.principal))
         client_id = connection.client_id or ""
         if connection.listener.internal:
@@ -120,6 +131,7 @@ class _ConnectionMeters:
 
 
 _NO_QUOTAS = QuotaRegistry()
+"""An empty registry, in which the connections of other brokers look up their meters and find none."""
 
 
 class ClientQuotas:
@@ -131,20 +143,22 @@ class ClientQuotas:
         self._registry = QuotaRegistry()
         self._tenant_registry = QuotaRegistry()
         self._tenants: Tenants = {}
-        # A token that each reload replaces, which invalidates the meters that connections have cached.
-        # None until first use, because the view has not loaded the broker's saved state yet.
+        # Identifies the current set of quotas. Each reload creates a new object, and a connection whose cached meters hold
+        # an older one rebuilds them. It is None until first use, because the view has not loaded the broker's saved state
+        # yet.
         self._generation: object | None = None
         self.on_produce = self.on_fetch = self.on_request = True
-        """Whether a quota of each kind may exist."""
+        """Whether a quota of each kind may exist. They start as True, so that the first request loads the quotas."""
         self.delays: Counter[tuple[Limit, Entity]] = Counter()
         """Number of times that each quota has throttled a client."""
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        if _quota_source(change.old) != _quota_source(change.new):
+        if _quota_definitions(change.old) != _quota_definitions(change.new):
             self._reload()
 
     def _reload(self) -> None:
+        """Read the quotas from the view, invalidate all cached meters, and drop the delay counters of deleted quotas."""
         registry, tenant_registry = self._registry, self._tenant_registry
         self._tenants = recorded_tenants(self._view.state)
         registry.replace(quotas_in(self._view))
@@ -188,10 +202,14 @@ class ClientQuotas:
         return self._charge(Limit.PRODUCE, self._meters_of(connection).produce, byte_count)
 
     def holds(self, connection: Connection, limit: Limit) -> bool:
-        """Hold a connection's first request under `limit` if another connection has exhausted the quota that they share.
+        """Return whether a connection's first request under `limit` must wait, and if so, schedule its resumption.
 
-        Return whether the request is held. If so, the caller returns `HOLD`, and the connection resumes when the pause
-        ends. Later calls for the same connection and limit return False.
+        This stops a throttled client from escaping its pause by reconnecting. The new connection uses the same meter as
+        the old one, and waits until that meter's pause ends. If the result is True, the caller must return `HOLD`, so that
+        the connection passes the same request again when it resumes.
+
+        Later calls for the same connection and limit return False, because muting then enforces the quota. `limit` must
+        not be the limit on fetched bytes, for which `admit_fetch` exists.
         """
         meters = self._meters_of(connection)
         if limit in meters.checked_limits:
@@ -211,7 +229,11 @@ class ClientQuotas:
         return True
 
     def admit_fetch(self, connection: Connection, byte_count: int) -> tuple[bool, int]:
-        """Return whether a consumer may get these bytes, and the milliseconds for which its connection is now muted."""
+        """Decide whether a consumer may receive `byte_count` bytes, and mute its connection if a pause is due.
+
+        Return the decision and the pause in milliseconds. Admitted bytes are charged to the quota. If the bytes are not
+        admitted, the caller must send a response without records.
+        """
         meter = self._meters_of(connection).fetch
         if meter is None or not byte_count:
             return True, 0

@@ -1,12 +1,23 @@
-"""Alters the configurations of topics, brokers and groups. `api.config_entries` describes them.
+"""Changes the configurations of topics, brokers and groups, for AlterConfigs and IncrementalAlterConfigs.
 
-A request holds either complete configurations (AlterConfigs) or operations on single keys (IncrementalAlterConfigs).
-`ConfigChange` represents both for one resource, and resources are changed independently. Topic changes are written to the
-Topic object, and broker and group changes to ClusterState. Only a topic's own values, its *overrides*, change. Inherited
-values keep following the cluster. A client may write back what was described (`repeated_defaults`).
+AlterConfigs sends a resource's complete configuration, and IncrementalAlterConfigs sends operations on single keys. The
+handlers convert both into one `ConfigChange` per resource and call `alter`. Each resource succeeds or fails on its own.
 
-`Cluster.spec.kafkaAdmin` limits the changes. Topic defaults and dynamic broker settings require `All`, because they affect
-every topic or client. Throttles and group settings require any policy but `None`.
+A resource stores only its own values, its *overrides*, and inherits all other settings from the cluster. A change computes
+the new overrides from the latest stored ones, validates them, and writes them to the cluster store (`api.changes`). The
+overrides of brokers and groups are in the ClusterState object. A topic's change takes a longer way:
+
+1. This module writes the overrides to the Topic object.
+2. The operator combines them with the cluster's defaults, and writes the result to the topic's *slices*. These are the
+   PartitionSet objects from which brokers read the state of the topic's partitions.
+3. This module waits until every slice shows the new values, and only then responds.
+
+Tools often read all settings of a resource, edit one, and send all of them back. `api.repeated_defaults` removes the
+inherited values that would make such a request invalid. `api.config_entries` is the reading side.
+
+Besides ACLs, the policy `Cluster.spec.kafkaAdmin` limits what Kafka clients may change. Topic defaults and dynamic broker
+settings require the policy `All`, because they affect every topic or client. Throttles and group settings are allowed by
+every policy except `None`.
 
 Source: Apache Kafka 4.2, `ConfigurationControlManager`, `ConfigAdminManager`, `ConfigResource.Type`; KIP-339.
 """
@@ -69,6 +80,7 @@ MAX_RESOURCES = 5_000
 _MAX_WAIT_S = 15.0
 """Time to wait for a change to reach the partitions. These requests have no timeout field."""
 _MAX_CONCURRENCY = 16
+"""The most resources of one request that are changed at the same time."""
 
 
 class ResourceType(IntEnum):
@@ -136,7 +148,7 @@ class ConfigOperation(IntEnum):
 
 
 class Step(NamedTuple):
-    """One operation on one key."""
+    """One operation on one key. `operation` is the number that the client sent, which `ConfigChange.check` validates."""
 
     name: str
     operation: int
@@ -248,6 +260,7 @@ async def alter(
 async def _alter_resource(
     broker: BrokerApi, connection: Connection, change: ConfigChange, *, validate_only: bool
 ) -> None:
+    """Check a change that is already authorized, and pass it to the code for its type of resource. Raises KafkaError."""
     change.check()
     name = change.resource_name
     match change.resource_type:
@@ -258,6 +271,8 @@ async def _alter_resource(
             await alter_topic(broker, change, validate_only=validate_only)
         case ResourceType.BROKER:
             check_broker_name(name, broker.config.broker_id)
+            # An empty name stands for all brokers. An id is normalized, so that "01" and "1" are stored under the same
+            # key.
             key = str(int(name)) if name else ALL_BROKERS
             await _alter_broker_or_group(
                 broker, connection, change, BROKER_SECTION, key, validate_only=validate_only
@@ -299,6 +314,8 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         return _with_mirror_settings(new, current, topic.config, broker.view.format_version)
 
     if topics.is_internal(topic.topic_name):
+        # The cluster configures its internal topics, so no inherited value is valid as an override there. Such values are
+        # left out, in case the client has only sent back what it read.
         inherited = _values_of(inherited_entries(defaults, tiering=False).values())
 
         def apply_to_internal(current: Mapping[str, str]) -> dict[str, str]:
@@ -308,7 +325,8 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
 
         await change_internal_topic(broker, topic, apply_to_internal, validate_only=validate_only)
         return
-    awaited_names: list[str] = []  # from the last call of `decide`
+    # `decide` runs again after each write conflict. It leaves here the settings that its last, successful patch affects.
+    names_to_wait_for: list[str] = []
 
     def decide(topic_object: Topic) -> list[Operation]:
         factor = topics.nominal_factor(topic_object, topic)
@@ -316,7 +334,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         new = repeated_defaults.omit_default_min_isr(apply(old), old, defaults.merged, factor)
         check_min_isr(new, factor)
         patch = _plan_topic_patch(broker, change, topic, topic_object, new, defaults)
-        awaited_names[:] = patch.affected_names
+        names_to_wait_for[:] = patch.affected_names
         return patch.operations
 
     if validate_only:
@@ -328,13 +346,15 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
     await wait_until_done(
         broker,
         written.topic,
-        lambda: _is_seen(broker, topic, written.topic.config, awaited_names),
+        lambda: _is_in_effect(broker, topic, written.topic.config, names_to_wait_for),
         asyncio.get_running_loop().time() + _MAX_WAIT_S,
         f"The configuration of topic '{topic.topic_name}' is written, but not every partition has it yet.",
     )
 
 
 class _TopicPatch(NamedTuple):
+    """A JSON patch for a Topic object, and the settings that it affects."""
+
     operations: list[Operation]
     affected_names: list[str]
     """The settings whose values the request changes or approves."""
@@ -348,7 +368,13 @@ def _plan_topic_patch(
     overrides: Mapping[str, str],
     defaults: ConfigDefaults,
 ) -> _TopicPatch:
-    """Return the patch that gives a Topic object these `overrides`. Raises KafkaError(POLICY_VIOLATION)."""
+    """Return the patch that gives a Topic object these `overrides`.
+
+    The operator delays a shorter retention for a grace period, but Kafka clients expect their change to apply at once. The
+    patch therefore also approves the retention that the request sets (`api.retention_approval`).
+
+    Raises KafkaError(POLICY_VIOLATION) if the change exceeds the limits of the topic's tenant, or if a restore forbids it.
+    """
     view, first_slice = broker.view, topic.slices[0]
     changed_names = sorted(_differing_names(topic_object.config, overrides))
     assigned = {name: overrides[name] for name in changed_names if name in overrides}
@@ -360,7 +386,9 @@ def _plan_topic_patch(
         view, first_slice, expected, changed=changed_names, requested=requested_names
     )
 
-    # Reject a change that the controller would hold. It would apply the change later, although the client got an error.
+    # After a restore, the controller holds back settings that would delete the restored records again. Reject such a
+    # change before it is written. Otherwise the client would get an error, and the controller would still apply the change
+    # later.
     effective = topic_config.effective(defaults.merged | assigned)
     changed_values = {name: effective[name] for name in changed_names if name in effective}
     resulting_config = {**first_slice.config, **changed_values, **approved}
@@ -408,9 +436,13 @@ def changed_config(
 def _with_mirror_settings(
     new: dict[str, str], current: Mapping[str, str], stored: Mapping[str, str], format_version: int
 ) -> dict[str, str]:
-    """Return the overrides `new`, with every mirror setting restored that they would remove.
+    """Return the overrides `new`, adjusted so that they keep the topic's mirror settings.
 
-    `current` are the Topic's overrides, and `stored` is the config in effect. Raises KafkaError(INVALID_CONFIG).
+    These settings record which topic a mirror copies, and whether the copy was promoted to accept producers. They can
+    never be reverted, so a request that omits or deletes them leaves them as they are.
+
+    `current` holds the Topic object's overrides, and `stored` is the config in effect. Raises KafkaError(INVALID_CONFIG)
+    if the request sets a mirror setting to a value that is not allowed.
     """
     changed = {name: new[name] for name in MIRROR_SETTINGS if name in new and new[name] != current.get(name)}
     rejection = mirror_rejection(changed, stored, format_version)
@@ -442,8 +474,10 @@ def _config_operations(
     return operations
 
 
-def _is_seen(broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str], names: Sequence[str]) -> bool:
-    """Return whether all slices have the values that the operator derives from `overrides`, for these `names`."""
+def _is_in_effect(
+    broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str], names: Sequence[str]
+) -> bool:
+    """Return whether the operator has applied `overrides` to all of the topic's slices. Only `names` are compared."""
     newest = broker.view.topic_by_id(topic.topic_id)
     if newest is None:
         return False
@@ -469,8 +503,12 @@ async def _alter_broker_or_group(
     *,
     validate_only: bool,
 ) -> None:
+    """Change or validate a configuration that is stored in the ClusterState. Raises KafkaError.
+
+    `section` is `BROKER_SECTION` or `GROUP_SECTION`, and `key` is a broker id, `ALL_BROKERS` or a group id.
+    """
     if section == GROUP_SECTION:
-        _check_not_declared(broker, key)
+        _check_not_declared_by_user(broker, key)
     topics.check_admin(broker.view, "change configurations")
     check_group_name(section, key)
 
@@ -478,7 +516,7 @@ async def _alter_broker_or_group(
         change = _omit_invalid_defaults(broker, requested, old)
         if section == GROUP_SECTION:
             return _authorized_group_configs(broker, connection, change, old)
-        return _broker_configs(broker, change, old, one_broker=key != ALL_BROKERS)
+        return _changed_broker_configs(broker, change, old, one_broker=key != ALL_BROKERS)
 
     if validate_only:
         new = decide(configs_in(broker.view.state, section, key))
@@ -488,7 +526,11 @@ async def _alter_broker_or_group(
 
 
 def _omit_invalid_defaults(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> ConfigChange:
-    """Return the change of a group or a broker without the repeated defaults that are not valid as overrides."""
+    """Return the change of a group or a broker, without the steps that would fail although they change nothing.
+
+    A client may send back a value that the resource already inherits. Some of those values are valid as defaults but not
+    as overrides, and would make the whole change fail (`api.repeated_defaults`).
+    """
     assigned = {
         step.name: step.value
         for step in change.steps
@@ -517,8 +559,8 @@ def _values_of(entries: Iterable[ConfigEntry]) -> dict[str, str | None]:
     return {entry.name: entry.value for entry in entries}
 
 
-def _check_not_declared(broker: BrokerApi, group_id: str) -> None:
-    """Raise KafkaError(POLICY_VIOLATION) if a User declares the group's configs."""
+def _check_not_declared_by_user(broker: BrokerApi, group_id: str) -> None:
+    """Raise KafkaError(POLICY_VIOLATION) if a User resource declares the group's configs, and so owns them."""
     source = broker.view.group_configs().declared_in.get(group_id)
     if source is None:
         return
@@ -534,17 +576,22 @@ def _check_not_declared(broker: BrokerApi, group_id: str) -> None:
 def _authorized_group_configs(
     broker: BrokerApi, connection: Connection, change: ConfigChange, old: Mapping[str, str]
 ) -> dict[str, str]:
-    """Return a group's configuration after a change that the client may make. Raises KafkaError.
+    """Return a group's configuration after a change, if the client may make that change. Raises KafkaError.
 
-    A configuration with a dead-letter topic also records its *author*: the principal and the host of the client that last
-    changed the dead-letter settings.
+    A share group can have a *dead-letter topic*, to which the broker reports the records that the group could not process.
+    The broker writes there on behalf of a client, so the client that chooses the topic needs Write on it. So does a client
+    that removes or replaces the topic.
+
+    The configuration also records the principal and the host of the client that last changed these settings, its *author*,
+    in two hidden keys. The broker checks the author's permission again before each write, because ACLs change.
     """
     author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
+    # Clients can neither see nor set the author's keys, so they are kept out of the change and its validation.
     old_settings = {name: text for name, text in old.items() if name not in author}
-    new = _group_configs(broker, change, old_settings)
-    old_target = old.get(DEAD_LETTER_TOPIC)
-    if old_target and old_target != new.get(DEAD_LETTER_TOPIC):
-        _authorize_target(broker, connection, old_target)
+    new = _changed_group_configs(broker, change, old_settings)
+    old_dead_letter_topic = old.get(DEAD_LETTER_TOPIC)
+    if old_dead_letter_topic and old_dead_letter_topic != new.get(DEAD_LETTER_TOPIC):
+        _authorize_dead_letter_topic(broker, connection, old_dead_letter_topic)
     if any(step.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for step in change.steps):
         _check_dead_letters(broker, connection, change, new)
         host = normal_host(connection.peer[0])
@@ -554,7 +601,8 @@ def _authorized_group_configs(
     return new
 
 
-def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
+def _changed_group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
+    """Return a group's validated configuration after a change. Raises KafkaError(INVALID_CONFIG)."""
     new = change.apply(old, lambda name: _list_default(group_config.GROUP_CONFIGS.get(name)))
     added_names = new.keys() - old.keys()
     needing_upgrade = group_config.FORMAT_6_CONFIGS & added_names
@@ -568,7 +616,7 @@ def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, st
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
 
 
-def _authorize_target(broker: BrokerApi, connection: Connection, topic: str) -> None:
+def _authorize_dead_letter_topic(broker: BrokerApi, connection: Connection, topic: str) -> None:
     if broker.access.denial(connection, WRITE_TOPIC, topic) is not None:
         raise KafkaError(
             ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -588,7 +636,7 @@ def _check_dead_letters(
     topic_name = new.get(DEAD_LETTER_TOPIC)
     if not topic_name:
         return
-    _authorize_target(broker, connection, topic_name)
+    _authorize_dead_letter_topic(broker, connection, topic_name)
     topic, tenants = view.topic_by_name(topic_name), tenancy.recorded_tenants(view.state)
     config = topic.config if topic is not None else {}
     reason = dead_letters.unsuitability(tenants, change.resource_name, topic_name, config)
@@ -598,7 +646,7 @@ def _check_dead_letters(
         )
 
 
-def _broker_configs(
+def _changed_broker_configs(
     broker: BrokerApi, change: ConfigChange, old: Mapping[str, str], *, one_broker: bool
 ) -> dict[str, str]:
     """Return the dynamic configuration of one broker or of all brokers after a change. Raises KafkaError."""
@@ -607,6 +655,7 @@ def _broker_configs(
         new = broker_config.validate(new, one_broker=one_broker)
         changed_names = _differing_names(old, new)
         broker_config.check_minimums({name: new[name] for name in changed_names & new.keys()})
+        # Settings that affect every client or every topic need a more permissive `kafkaAdmin` policy than throttles do.
         if changed_names & broker_config.RUNNING.keys():
             topics.check_brokers(broker.view)
         if changed_names & broker_config.TOPIC_DEFAULTS.keys():
@@ -616,6 +665,8 @@ def _broker_configs(
                 for name, text in new.items()
                 if name in broker_config.TOPIC_DEFAULTS
             }
+            # Validate the topic defaults together with those from the Cluster's spec, because topics inherit the
+            # combination.
             static = config_defaults(broker.view).static
             topic_config.validate({**static, **defaults}, tiering=has_tiering(broker.view))
     except InvalidTopicConfig as error:
@@ -625,6 +676,7 @@ def _broker_configs(
 
 
 def _list_default(definition: TopicConfig | None) -> str | None:
+    """Return the default of a setting whose type is a list, or None for any other setting (see `ListDefault`)."""
     if definition is None or definition.type is not ConfigType.LIST:
         return None
     return definition.default

@@ -1,8 +1,15 @@
-"""The interfaces between handlers and the rest of the broker.
+"""The interfaces through which request handlers see the rest of the broker.
 
-A handler of a cold API (`api.served_apis`) receives a `Request` and a `BrokerApi`. It uses only the protocols in this
-module, and never touches sockets, files or the replica manager, so tests can substitute fakes. Everything runs on the event
-loop's thread.
+Most Kafka APIs are *cold*: they are called rarely enough to be decoded by a generic codec, unlike Produce and Fetch. The
+handler of a cold API is a function that returns the response body:
+
+    def handle(broker: BrokerApi, request: Request): ...
+
+`Request` is the decoded request. `BrokerApi` is everything that the handler may use: the cluster state, the coordinators,
+and the local partitions, each as a `PartitionHandle`. Handlers never touch sockets, files or the replica manager directly.
+These interfaces are protocols, so a test can run a handler against a small fake instead of a whole broker.
+
+Everything here runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -42,9 +49,10 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 class Request:
-    """A decoded request.
+    """A decoded request, with the means to encode its response.
 
-    `body` is the kio entity for the request's version, so it lacks the fields of other versions.
+    `body` is a dataclass from kio, the library that provides Kafka's message schemas. Each version of an API has its own
+    class, so a field that the request's version lacks is a missing attribute.
     """
 
     __slots__ = (
@@ -75,9 +83,9 @@ class Request:
         self.connection = connection
         self.body = body
         self.errors = errors
-        """Counts the errors of the response, unless another broker sent the request."""
+        """The counters to which the error codes of the response are added. Responses to other brokers are not counted."""
         self.on_end: Callable[[Request, Mapping[str, Any]], None] | None = None
-        """Receives the response of an audited request."""
+        """Called with this request and its response (see `end`). The dispatcher sets it to write the audit log."""
 
     def encode_response(self, body: Mapping[str, Any]) -> bytes:
         """Return the response frame, and count its errors. Raises as `cold.encode_response` does."""
@@ -92,7 +100,10 @@ class Request:
             self.errors[self.api_key, ErrorCode(code)] += 1
 
     def end(self, response: Mapping[str, Any]) -> None:
-        """Pass the response to `on_end`, at most once. An empty response means that the result is unknown."""
+        """Report the request's outcome to `on_end`. An empty response means that the result is unknown.
+
+        Only the first call has an effect, so cleanup code can always call this with an empty response.
+        """
         on_end, self.on_end = self.on_end, None
         if on_end is not None:
             on_end(self, response)
@@ -162,7 +173,11 @@ class Producer(Protocol):
 
 
 class PartitionHandle(Protocol):
-    """A partition that this broker leads."""
+    """A partition on this broker, as handlers see it. It is the leader, unless it came from `BrokerApi.replica`.
+
+    With tiered storage, older records are moved to an object store, the *bucket*. The log then starts at an earlier offset
+    than its local part does.
+    """
 
     @property
     def leader_epoch(self) -> int:
@@ -181,7 +196,10 @@ class PartitionHandle(Protocol):
 
     @property
     def earliest_offset(self) -> int:
-        """The log start offset to report to clients. Raises KafkaError(LEADER_NOT_AVAILABLE) while it is unknown."""
+        """The log start offset to report to clients, which passes over records that are lost in the bucket.
+
+        Raises KafkaError(LEADER_NOT_AVAILABLE) while it is unknown.
+        """
         ...
 
     @property
@@ -245,13 +263,19 @@ class PartitionHandle(Protocol):
         ...
 
     async def count_records(self, offset: int, max_batches: int) -> tuple[int, int]:
-        """Return how many records a consumer receives from `offset` on, and the offset at which the count stopped."""
+        """Return how many records a consumer receives from `offset` on, and the offset at which the count stopped.
+
+        The difference of two offsets would be too high, because of compaction and transaction markers. `max_batches`
+        limits the work.
+        """
         ...
 
     async def count_jump(self, skip_start: int, max_batches: int) -> tuple[int, int]:
-        """Return how many records a consumer jumped over after the skip at `skip_start`, and the offset where it resumed.
+        """Return how many existing records a consumer passed over in an offset reset, and the offset where it resumed.
 
-        Both values are -1 if there was no jump. See `replica.skips`.
+        `skip_start` is the deleted offset whose fetch caused the reset. A consumer that then resumes after the log start,
+        for example at the log end, *jumps* over records that still exist (`replica.skips`). Both values are -1 if there
+        was no jump.
         """
         ...
 
@@ -358,7 +382,7 @@ class BrokerApi(Protocol):
 
     @property
     def view(self) -> ClusterView:
-        """The latest known cluster state."""
+        """This broker's cached copy of the cluster store. It can lag behind the store."""
         ...
 
     @property
@@ -425,15 +449,24 @@ class BrokerApi(Protocol):
         ...
 
     def share_losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
-        """Return the deleted offsets that share groups have passed here, by group and partition. None means unknown."""
+        """Return how many offsets were deleted before each share group read them, by group and partition.
+
+        The counts cover only what this broker saw as the leader of those partitions. None means that they are unknown.
+        """
         ...
 
     def share_failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
-        """Return the records that share groups have given up here, by group and partition. None means unknown."""
+        """Return how many records each share group failed to process, by group and then by topic and partition.
+
+        As for `share_losses`, the counts cover only this broker, and None means that they are unknown.
+        """
         ...
 
     def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:
-        """Return how many records a share group has dropped here. None means unknown, or that another broker leads."""
+        """Return how many records of one partition a share group gave up on at the delivery limit.
+
+        Return None if the count is unknown, or if another broker leads the partition.
+        """
         ...
 
     def replica(self, topic: str, index: int) -> PartitionHandle:

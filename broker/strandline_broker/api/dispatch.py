@@ -1,11 +1,22 @@
-"""Routes request frames to the handlers of the APIs in `api.served_apis`, which also describes the kinds of handlers.
+"""Routes each request that a connection has received to the handler of its API.
+
+A connection calls `Dispatcher.handle` with one *frame*, the bytes of one request. The result tells it what to do next:
+
+    a response   send it
+    a `Pending`  the handler completes the response later
+    `HOLD`       the request cannot be handled yet; pass the same frame again when the connection is resumed
+    None         send nothing, for example because the connection was closed
+
+A request is *held* while its client's quota is exhausted, while this broker is about to lead one of its partitions
+(`api.held_requests`), or while too many other handlers are waiting.
+
+`api.served_apis` assigns each API to a kind of handler. The frequent APIs, such as Produce, Fetch and Metadata, have
+handlers that decode the frame themselves, for speed. All others are *cold*. For a cold API, the dispatcher decodes the
+request with the generic codec, calls a plain function (`api.context`), writes any audit lines, and encodes the response.
+If the function returns an awaitable, the dispatcher awaits it in a task.
 
 A request for an API or a version that the broker does not serve never reaches a handler, and neither does an
 unauthenticated request on a SASL listener (`api.sasl`).
-
-A request that cannot be handled yet is *held*: the dispatcher returns `HOLD`, and the connection passes the same frame
-again when it is resumed. A request is held while its client's quota is exhausted, while this broker is about to lead one
-of its partitions (`api.held_requests`), or while too many other handlers are waiting.
 """
 
 from __future__ import annotations
@@ -49,6 +60,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 ColdResult: TypeAlias = "Mapping[str, Any] | Awaitable[Mapping[str, Any]] | Pending"
+"""What a cold handler returns: the response body, an awaitable of it, or a `Pending` that the handler completes itself."""
 ColdHandler = Callable[["BrokerApi", "Request"], ColdResult]
 _ShareHandler: TypeAlias = (
     "Callable[[ShareDelivery, Connection, RequestHeader, memoryview], Response | Pending]"
@@ -58,6 +70,7 @@ MAX_WAITING_BYTES = 16 << 20
 """Most bytes of requests whose handlers are waiting, by wire size. Decoded requests are several times larger."""
 _SMALL_REQUEST_BYTES = 4 << 10
 """A request of at most this size may wait even if `MAX_WAITING_BYTES` is reached."""
+# The API keys as plain integers, which is how a request header holds them.
 _PRODUCE = int(ApiKey.PRODUCE)
 _FETCH = int(ApiKey.FETCH)
 _SHARE = (int(ApiKey.SHARE_FETCH), int(ApiKey.SHARE_ACKNOWLEDGE))
@@ -132,7 +145,11 @@ class Dispatcher:
         *,
         max_waiting: int = 10_000,
     ) -> None:
-        """`open_share` is called for the first request of a share consumer."""
+        """Create the dispatcher of `broker`.
+
+        `open_share` creates the service for share consumers. It is called at their first request, so that a broker without
+        such consumers never loads that code. `max_waiting` limits the cold handlers that wait in tasks at the same time.
+        """
         self._broker = broker
         self._accepts = broker.registry.accepts
         self._produce = produce
@@ -156,9 +173,15 @@ class Dispatcher:
         # Connections whose next request is held until one of those tasks finishes, oldest first.
         self._held_connections: dict[Connection, None] = {}
         self.end_of_burst = produce.end_of_burst
-        """Called after a *burst*, the requests that a connection passes in one go. Replaced while a burst is timed."""
+        """The connection calls this after a *burst*, the requests from one read of its socket.
+
+        Produce uses the call to write the batches of the whole burst together. While a request quota exists,
+        `_handle_timed` swaps in `_end_timed_burst`, which swaps the original back. Without a quota, timing thus costs
+        nothing.
+        """
         self._quotas = broker.quotas
-        # True while `_handle_timed` calls `handle`. Requests are timed only if a request quota exists.
+        # If a quota on request time exists, `handle` calls `_handle_timed`, which calls `handle` again between two
+        # readings of the clock. This flag is True during that inner call, and ends the recursion.
         self._is_timing = False
         # The connection being timed, and its handling time in this burst.
         self._timed_connection: Connection | None = None
@@ -168,6 +191,7 @@ class Dispatcher:
         """Handle one request frame. Raises ValueError for a malformed request, which closes the connection."""
         if self._quotas.on_request and not self._is_timing:
             return self._handle_timed(connection, frame)
+        # On a SASL listener, the connection's gate takes over the frames that must not reach a handler unauthenticated.
         gate: SaslGate | None = connection.context
         if gate is not None and gate.intercepts(frame):
             return gate.handle_intercepted(frame)
@@ -177,6 +201,8 @@ class Dispatcher:
         if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
             return self._handle_unadvertised(connection, header, frame)
         if connection.client_id is None:
+            # Quotas depend on the client id, which is known only from the first request. A client that was throttled may
+            # have reconnected, so this request waits until the pause ends.
             connection.client_id = header.client_id
             if self._quotas.on_request and self._quotas.holds(connection, Limit.REQUEST):
                 return HOLD
@@ -213,6 +239,7 @@ class Dispatcher:
     def _handle_share(
         self, connection: Connection, header: RequestHeader, frame: memoryview
     ) -> Response | Pending:
+        """Handle ShareFetch or ShareAcknowledge. The first such request loads the handlers and creates their service."""
         if self._share is None:
             from strandline_broker.api.handlers import share_acknowledge, share_fetch
 
@@ -224,7 +251,12 @@ class Dispatcher:
         return self._share_handlers[header.api_key](self._share, connection, header, frame)
 
     def _handle_timed(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
-        """Handle a request and measure its time. A burst whose only request is held ends without `end_of_burst`."""
+        """Handle a request, and add its duration to the time that `_end_timed_burst` charges to the connection's quota.
+
+        If a burst's only request is held, `end_of_burst` is never called, and that connection stays in
+        `_timed_connection`. The sum therefore starts again whenever the connection differs, so that no client is charged
+        for another's time.
+        """
         if self._timed_connection is not connection:
             self._timed_connection, self._timed_s = connection, 0.0
         now = self._broker.clock.monotonic
@@ -281,6 +313,7 @@ class Dispatcher:
     def _handle_cold(
         self, key: ApiKey, connection: Connection, header: RequestHeader, frame: memoryview
     ) -> Response | Pending | None:
+        """Decode a request with the generic codec, hold it if it must wait, and otherwise call its handler."""
         version = header.api_version
         # Old versions of the APIs that create or delete partitions cannot report an exhausted quota, so they wait for it.
         is_old_mutation = version < FIRST_STRICT_VERSION.get(key, 0)
@@ -288,6 +321,8 @@ class Dispatcher:
             return HOLD
         body = cold.decode_request(key, version, frame, header.body_offset)
         if key in REQUESTED_PARTITIONS:
+            # If this broker is about to lead one of the request's partitions, a short wait spares the client an error and
+            # a retry.
             partitions = self._authorized_partitions(key, connection, body)
             is_held = self._held.hold(connection, header.correlation_id, partitions, _COLD_TIMEOUT_S)
             if is_held:
@@ -300,7 +335,9 @@ class Dispatcher:
         try:
             result = cold_handler(key)(self._broker, request)
         except Exception:
-            request.end({})
+            request.end(
+                {}
+            )  # the handler may have changed something, so audit the request with an unknown result
             raise
         if isinstance(result, Pending):
             return result
@@ -315,9 +352,11 @@ class Dispatcher:
 
     def _start_task(self, request: Request, result: Awaitable[Mapping[str, Any]], size: int) -> Pending:
         """Await a handler's result in a task, or hold the request if too many wait. `size` is the request's bytes."""
-        if not self._may_wait(size):
+        if not self._has_room_for_task(size):
             if inspect.iscoroutine(result):
-                result.close()  # not started yet; the request is retried when a task finishes
+                # The coroutine has not started, so it can be discarded. The handler is called again for the same frame
+                # when `_on_task_done` resumes the connection.
+                result.close()
             note_reached(
                 "waiting_requests",
                 f"{len(self._waiting)} slow requests wait, with {self._waiting_bytes} bytes",
@@ -331,10 +370,11 @@ class Dispatcher:
         task.add_done_callback(self._on_task_done)
         return pending
 
-    def _may_wait(self, size: int) -> bool:
+    def _has_room_for_task(self, size: int) -> bool:
         """Return whether the limits allow one more waiting request of `size` bytes."""
         if len(self._waiting) >= self._max_waiting:
             return False
+        # A request that would wait alone is always accepted. Otherwise one above the limit could never be handled.
         if not self._waiting_bytes or size <= _SMALL_REQUEST_BYTES:
             return True
         return self._waiting_bytes + size <= MAX_WAITING_BYTES
@@ -353,6 +393,7 @@ class Dispatcher:
         ]
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        """Release a finished task's share of the limits, and resume the connection that has been held for longest."""
         self._waiting_bytes -= self._waiting.pop(task)
         if self._held_connections:
             connection = next(iter(self._held_connections))

@@ -1,9 +1,14 @@
-"""Assigns every Kafka error code to the client or to the cluster (design 4.1). Pure.
+"""A table that states, for every Kafka error code, whether the client or the cluster has caused it (design 4.1).
 
-An error counts as the cluster's unless this table lists it as the client's own, and a test fails for a code without an
-entry. The same code can have different causes. NOT_LEADER_OR_FOLLOWER usually means that the client's metadata is stale,
-but from the broker that the cluster state names as the leader, it means that the partition is unavailable. Each entry
-therefore has two columns, and a few APIs have entries of their own.
+The cluster's status should warn when clients keep receiving errors, but most errors are not the cluster's fault. A client
+that writes to a misspelled topic, for example, must not make the cluster look broken. `api.outcomes` and
+`server.response_watch` therefore call `cause_of` before they report a problem. A test fails if a code has no entry, so a
+new code cannot go unnoticed.
+
+The same code can have different causes. NOT_LEADER_OR_FOLLOWER usually means that the client's metadata is stale. But if
+it comes from the very broker that the cluster state names as the leader, the partition is unavailable. Each entry
+therefore assigns the blame twice, once for that leader and once for all other cases. A few codes also mean something
+different in one API, and have a separate entry for that API.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ class Blame(Enum):
 
 
 class ErrorCause(NamedTuple):
-    """An entry of the table."""
+    """Who is to blame for one error code, depending on where the error occurs."""
 
     at_leader: Blame
     """For a write to, or a fetch from, a partition that this broker leads according to the cluster state."""
@@ -67,7 +72,9 @@ _CHECK_LISTENERS: Final = "Give all brokers the same listeners."
 _CHECK_SHARE_SESSIONS: Final = "Run fewer share consumers, or raise the broker's limit on share sessions."
 
 _CLIENTS_OWN: Final = ErrorCause(_CLIENT, _CLIENT)
+"""The entry for an error that never shows in the status, because the client causes it or it is part of the protocol."""
 _UNEXPECTED: Final = ErrorCause(_UNCONFIRMED, _UNCONFIRMED, _READ_LOG)
+"""The entry for an error that a broker should never send to a client."""
 
 ERROR_CAUSES: Final[Mapping[ErrorCode, ErrorCause]] = {
     ErrorCode.UNKNOWN_SERVER_ERROR: ErrorCause(_CLUSTER, _UNCONFIRMED, _READ_LOG),
@@ -101,8 +108,8 @@ ERROR_CAUSES: Final[Mapping[ErrorCode, ErrorCause]] = {
     ErrorCode.INVALID_VOTER_KEY: _UNEXPECTED,
     ErrorCode.DUPLICATE_VOTER: _UNEXPECTED,
     ErrorCode.VOTER_NOT_FOUND: _UNEXPECTED,
-    # The protocol's normal course, or the client's metadata is stale. A coordinator that cannot load or append is
-    # reported by its partition, so NOT_COORDINATOR is no failure of its own.
+    # These codes are a normal part of the protocol, or mean that the client's metadata is stale. NOT_COORDINATOR can also
+    # come from a coordinator that cannot load or append, but that failure is already reported for its partition.
     ErrorCode.NONE: _CLIENTS_OWN,
     ErrorCode.REPLICA_NOT_AVAILABLE: _CLIENTS_OWN,
     ErrorCode.NOT_COORDINATOR: _CLIENTS_OWN,
@@ -211,10 +218,11 @@ ERROR_CAUSES: Final[Mapping[ErrorCode, ErrorCause]] = {
     ErrorCode.STREAMS_TOPOLOGY_FENCED: _CLIENTS_OWN,
 }
 
-_BY_API: Final[Mapping[tuple[ApiKey, ErrorCode], ErrorCause]] = {
-    # A producer sends a corrupt batch, but a consumer receives one.
+_CAUSES_FOR_ONE_API: Final[Mapping[tuple[ApiKey, ErrorCode], ErrorCause]] = {
+    # In Produce, this code means that the client sent a corrupt batch. In Fetch, it means that a stored batch is corrupt.
     (ApiKey.FETCH, ErrorCode.CORRUPT_MESSAGE): ErrorCause(_CLUSTER, _UNCONFIRMED, _CHECK_STORAGE),
-    # One group's start offset can point at lost records, which SharePartitionBlocked reports as a warning.
+    # A single share group can get this error because its start offset points at lost records, while the partition serves
+    # all other clients. The problem SharePartitionBlocked reports that case as a warning.
     (ApiKey.SHARE_FETCH, ErrorCode.KAFKA_STORAGE_ERROR): ErrorCause(
         _UNCONFIRMED, _UNCONFIRMED, _CHECK_STORAGE
     ),
@@ -222,7 +230,8 @@ _BY_API: Final[Mapping[tuple[ApiKey, ErrorCode], ErrorCause]] = {
     (ApiKey.METADATA, ErrorCode.LEADER_NOT_AVAILABLE): ErrorCause(
         _UNCONFIRMED, _UNCONFIRMED, _CHECK_CREATIONS
     ),
-    # These requests succeed, and the code describes a state that has its own condition.
+    # Here the request has succeeded, and the code only describes the state of a disk or a partition. The status already
+    # reports that state in another condition.
     (ApiKey.DESCRIBE_LOG_DIRS, ErrorCode.KAFKA_STORAGE_ERROR): _CLIENTS_OWN,
     (ApiKey.DESCRIBE_TOPIC_PARTITIONS, ErrorCode.LEADER_NOT_AVAILABLE): _CLIENTS_OWN,
 }
@@ -230,4 +239,4 @@ _BY_API: Final[Mapping[tuple[ApiKey, ErrorCode], ErrorCause]] = {
 
 def cause_of(api: ApiKey, code: ErrorCode) -> ErrorCause:
     """Return the entry for an error in a response of `api`."""
-    return _BY_API.get((api, code)) or ERROR_CAUSES[code]
+    return _CAUSES_FOR_ONE_API.get((api, code)) or ERROR_CAUSES[code]

@@ -1,7 +1,11 @@
-"""Incremental fetch sessions (KIP-227), in which the broker caches a client's partitions and the client sends changes.
+"""Incremental fetch sessions (KIP-227), which keep the requests and responses of a client with many partitions small.
 
-As in Kafka (`FetchSession.scala`), a session has a random id and an epoch that orders its requests. Any connection of the
-same principal may use it. Other principals get FETCH_SESSION_ID_NOT_FOUND.
+Without a session, every Fetch request and every response lists all of the client's partitions, although most of them have
+not changed. In a session, the broker remembers each partition as a *target*: the position that the client fetches from,
+and the offsets that the broker last sent. An *incremental* request then names only the partitions whose position has
+changed, and its response has a *row* only for the partitions that have news. Consumers and followers both use sessions.
+
+As in Kafka (`FetchSession.scala`), a session has a random id, and an epoch that numbers its requests:
 
     request epoch | meaning
     --------------+-----------------------------------------------------------------------
@@ -9,9 +13,11 @@ same principal may use it. Other principals get FETCH_SESSION_ID_NOT_FOUND.
          0        | close the session if one is named; respond in full and open a new one
         n > 0     | incremental: exactly the next epoch of a session that exists
 
-A session also tracks the offsets that were last sent to its client. This module therefore encodes the responses for both
-consumers and followers, including error rows and their leader hints. Only this module writes the `sent_*` fields, and
-only from the rows of a response. After an error or a diverging epoch, every value is sent again.
+Any connection of the same principal may use a session. Other principals get FETCH_SESSION_ID_NOT_FOUND.
+
+If the broker wrongly believed that it had sent a value, it would leave that value out of later responses, and the client
+would never learn it. All responses are therefore encoded here, by `encode_rows`, which updates the targets' `sent_*`
+fields from the very rows that it encodes. No other module writes those fields.
 """
 
 from __future__ import annotations
@@ -47,11 +53,16 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 NO_RECORDS = b""
+"""The records of a row that has none. Rows are tested for this very object, with `is`."""
 NO_REPLICA = -1
-_ROW_DIVERGING = 8
-_ROW_LEADER = 9
-_ROW_TIER = 11
-_ROW_COMPACTION = 12
+"""The preferred read replica of a row that does not redirect the consumer."""
+
+# The positions of a row's optional fields. The last two are Strandline's own, and only followers receive them.
+_ROW_DIVERGING = 8  # where the client's log diverges from the leader's
+_ROW_LEADER = 9  # the id and epoch of the current leader, in an error row
+_ROW_TIER = 11  # the progress of tiered storage (`TierUpdate`)
+_ROW_COMPACTION = 12  # the progress of compaction (`CompactionOffsets`)
+
 Row = tuple[object, ...]
 """One partition of a response, in the layout of `wire.fetch.encode_fetch_response`.
 
@@ -76,12 +87,22 @@ _PartitionEntry = tuple[int, int, int, int, int, int]
 
 
 def can_name_topic(key: TopicKey) -> bool:
-    """Return whether a key is short enough for a topic. Caches reject other keys, which limits their size in bytes."""
+    """Return whether a key is an id, or a name that is short enough for a topic and consists of ASCII.
+
+    A client can send any string as a topic's name. Caches accept only keys that pass this test, so that a limit on their
+    entries also limits their memory.
+    """
     return isinstance(key, bytes) or (len(key) <= MAX_NAME_LENGTH and key.isascii())
 
 
 class FetchTarget:
-    """A partition that a client fetches, with the values that were last sent for it."""
+    """A partition that a client fetches, with the values that were last sent for it.
+
+    `update` sets the fields that come from the client's request. The `sent_*` fields hold what the client already knows,
+    so that an incremental response can leave out a partition without news. All clients are sent the high watermark and the
+    log start offset. The other four values are for followers: `sent_compaction` is the progress of compaction, and
+    `sent_tiered_through`, `sent_guard` and `sent_age_offset` stand for the fields of the last `TierUpdate`.
+    """
 
     __slots__ = (
         "checked_by",
@@ -104,10 +125,14 @@ class FetchTarget:
     def __init__(self, key: TopicKey, entry: _PartitionEntry) -> None:
         self.key = key
         self.checked_by: Leadership | None = None
-        """For a follower: the `Leadership` under which the last scan found that its log matches the leader's."""
+        """The leader's term of office in which a follower's log was last found to match the leader's, or None.
+
+        While that term lasts, the leader need not compare the logs again for a follower that has caught up.
+        """
         self.forget_sent()
         self.index = entry[0]
         self.name = (key, self.index)
+        """The target's key in `FetchSession.targets`."""
         self.update(entry)
 
     def forget_sent(self) -> None:
@@ -146,7 +171,8 @@ class FetchSession:
         """The epoch that the next request must have."""
         self.last_used = now
         self.uses_topic_ids = uses_topic_ids
-        # The permissions under which all targets were authorized, or None if they must be checked again.
+        # The permissions under which all targets were authorized. While the connection still has this object, a fetch
+        # skips authorization. None means that the targets must be checked again.
         self.readable_by: ConnectionPermissions | None = None
         self.watch: FetchWatch[FetchTarget] | None = None
         """The idle and changed partitions of a consumer, from its first incremental fetch on."""
@@ -176,25 +202,33 @@ class FetchSession:
         return growth
 
     def record_sent(self, topics: dict[TopicKey, list[Row]]) -> None:
-        """Record the values of a response. A partition with records moves to the end, so that it starves no other."""
+        """Update the targets' `sent_*` fields from the rows of a response. `Row` explains the indexes.
+
+        A partition whose row has records moves to the end of the session. The size of a response is limited, so a busy
+        partition at the front could otherwise keep the others from ever being served.
+        """
         for key, rows in topics.items():
             for row in rows:
                 target = self.targets.get((key, row[0]))  # type: ignore[arg-type]
                 if target is None:
                     continue  # the partition has left the session
-                if row[1]:  # an error
+                if row[1]:  # an error row holds no valid offsets, so the next row must have them all
                     target.forget_sent()
                     continue
                 target.sent_high_watermark = row[2]  # type: ignore[assignment]
                 target.sent_start_offset = row[4]  # type: ignore[assignment]
                 if len(row) > _ROW_DIVERGING:  # the row has tagged fields
-                    _remember_tags(target, row)
+                    _record_sent_tags(target, row)
                 if row[7] is not NO_RECORDS:
                     self.targets.move_to_end(target.name)
 
 
 class FetchSessionCache:
-    """The fetch sessions of a broker, limited to `slots` sessions and `max_targets` partitions in total."""
+    """The fetch sessions of a broker, limited to `slots` sessions and `max_targets` partitions in total.
+
+    A new session can evict only sessions that have been unused for `eviction_seconds`. If that does not make enough room,
+    the client gets no session. It is still served, but has to send full requests.
+    """
 
     def __init__(
         self,
@@ -219,10 +253,11 @@ class FetchSessionCache:
     def open(
         self, request: FetchRequest, version: int, now: float, owner: str = ""
     ) -> tuple[FetchSession | None, Collection[FetchTarget]]:
-        """Return the session, if any, and the targets of this request in the order to serve them.
+        """Apply a request to the cache, and return its session and its targets in the order in which to serve them.
 
-        `owner` is the client's principal. The targets of an existing session are a live view, because there may be
-        thousands.
+        Depending on the request's epoch, this closes, creates or continues a session (see the module's table). The session
+        is None if the client wants none or cannot have one. `owner` is the client's principal. The targets of an existing
+        session are a live view instead of a copy, because there may be thousands.
 
         Raises KafkaError FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or FETCH_SESSION_TOPIC_ID_ERROR.
         """
@@ -232,7 +267,7 @@ class FetchSessionCache:
             if former is not None and former.owner == owner:
                 self._drop(former)
             targets = [FetchTarget(key, entry) for key, entries in request.topics for entry in entries]
-            if epoch == FINAL_EPOCH or not targets or not _has_only_topic_names(request):
+            if epoch == FINAL_EPOCH or not targets or not _has_cacheable_topic_keys(request):
                 return None, targets
             has_room = self._make_room(len(targets), now)
             if not has_room:
@@ -256,8 +291,9 @@ class FetchSessionCache:
             raise KafkaError(ErrorCode.INVALID_FETCH_SESSION_EPOCH)
         if session.uses_topic_ids != (version >= FIRST_WITH_TOPIC_IDS):
             raise KafkaError(ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR)
-        if not (session.uses_topic_ids or _has_only_topic_names(request)):
-            # The client retries with a full request, which is served without a session.
+        if not (session.uses_topic_ids or _has_cacheable_topic_keys(request)):
+            # The request adds a name that must not be cached. After this error, the client retries with a full request,
+            # which is served without a session.
             self._drop(session)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         growth = session.update(request)
@@ -311,7 +347,7 @@ class FetchSessionCache:
                 return session_id
 
 
-def _has_only_topic_names(request: FetchRequest) -> bool:
+def _has_cacheable_topic_keys(request: FetchRequest) -> bool:
     """Return whether every topic of a request has a key that a session may cache."""
     for key, _ in request.topics:  # noqa: SIM110 - a generator would slow down every fetch
         if not can_name_topic(key):
@@ -335,6 +371,7 @@ def encode_rows(
         session.record_sent(topics)
         session_id = session.id
     if byte_count <= SMALL_RESPONSE_BYTES and version >= FIRST_WITH_TOPIC_IDS and not throttle_time_ms:
+        # The fast encoder covers only the common cases, and returns None for the others.
         response = encode_small_fetch_response(correlation_id, session_id, topics)
         if response is not None:
             return response
@@ -353,7 +390,7 @@ def encode_rows(
     )
 
 
-def _remember_tags(target: FetchTarget, row: Row) -> None:
+def _record_sent_tags(target: FetchTarget, row: Row) -> None:
     """Record the tagged fields of a row without an error. It has either a diverging epoch or the fields for followers."""
     if row[_ROW_DIVERGING] is not None:
         target.forget_sent()  # the client only truncates, so it needs the offsets again afterwards

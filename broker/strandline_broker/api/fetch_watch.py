@@ -1,17 +1,24 @@
 """Tracks which partitions of a consumer's fetch session have changed, so that a fetch does not read the idle ones.
 
-A partition is *idle* if the consumer is at its end and has been sent its current offsets. The watch stays subscribed to
-idle partitions between fetches. A partition notifies the watch when its visible end advances or its role changes, which
-includes its deletion and its move to another broker.
+A consumer may have thousands of partitions in its session (`api.fetch_sessions`), of which only a few have new records. To
+*scan* a partition is to look at its log for something to send. Scanning all of them in every fetch would cost far more
+than sending the records. The fetch handler therefore keeps a `FetchWatch` for the session, in which each partition is in
+one of two states:
 
     changed ──a scan finds nothing to send──▶ idle ──a notification, or a request names the partition──▶ changed
 
-Other changes send no notification, for example a new log start offset or a new preferred read replica. A full scan finds
-them. It runs every `FULL_SCAN_INTERVAL_S`, and for every fetch that ends without the records that it has waited for.
+A fetch scans only the changed partitions. A partition is *idle* if the consumer is at its end and has been sent its
+current offsets. The watch subscribes to each idle partition, and stays subscribed between fetches. The partition notifies
+the watch when the consumer can read further, or when the broker's role for the partition changes, which includes the
+partition's deletion and its move to another broker.
 
-A fetch is *parked* while it waits for records. A watch has at most one subscription per partition of its session. A
-subscription ends when it is notified while no fetch is parked, so a session that its client has abandoned costs each
-partition one notification.
+Other changes send no notification, for example a new log start offset or a new preferred read replica. A *full scan* of
+all partitions finds them. It runs every `FULL_SCAN_INTERVAL_S`, and for every fetch that ends without the records that it
+has waited for.
+
+A fetch that waits for records is *parked*, and the watch passes notifications on to it. If a notification arrives while no
+fetch is parked, the watch marks the partition as changed and unsubscribes, because more notifications would add nothing. A
+session that its client has abandoned thus costs each partition only one notification.
 """
 
 from __future__ import annotations
@@ -29,6 +36,7 @@ if TYPE_CHECKING:
 Target = TypeVar("Target")
 """A session's entry for one partition."""
 FULL_SCAN_INTERVAL_S: Final = 1.0
+"""The time after which a fetch scans all partitions again, to find the changes that send no notification."""
 READ_COMMITTED: Final = 1
 """The isolation level that reads up to the last stable offset."""
 
@@ -48,8 +56,8 @@ class _Subscription(Generic[Target]):
         watch.changed[self._target] = None
         if watch.parked is not None:
             watch.parked.data_arrived(byte_count)
-        # The call above may have completed the parked fetch. A count of 0 announces a change of role, after which the
-        # partition may be closing.
+        # Test `parked` again, because the call above may have completed that fetch. A count of 0 announces a change of
+        # role instead of records. The partition may be closing then, so the subscription ends even if a fetch still waits.
         if watch.parked is None or byte_count == 0:
             watch.unsubscribe(self._target)
 
@@ -67,7 +75,11 @@ class FetchWatch(Generic[Target]):
         self.changed: dict[Target, None] = {}
         """The partitions that are not known to be idle, in the order in which to serve them."""
         self.parked: FetchWaiter | None = None
-        """The newest parked fetch. An older one, which a client has left on another connection, only times out."""
+        """The fetch that is waiting for records, if any.
+
+        A client that reconnects can leave an older fetch parked on its former connection. That fetch is not woken, and
+        times out.
+        """
 
     def targets_to_scan(
         self, request: FetchRequest, targets: Mapping[tuple[TopicKey, int], Target], now: float
@@ -83,9 +95,12 @@ class FetchWatch(Generic[Target]):
             changed = self.changed
             for key, entries in request.topics:
                 for entry in entries:
-                    # A named partition has just been served, so the others go first if the response cannot hold all.
+                    # A request usually names a partition because the last response had records for it. Move the partition
+                    # to the end, so that the others go first if the next response cannot hold them all.
                     target = targets.get((key, entry[0]))  # an entry starts with the partition index
-                    if target is not None:  # the same request may forget it
+                    if (
+                        target is not None
+                    ):  # None if the same request also removes the partition from the session
                         changed.pop(target, None)
                         changed[target] = None
             return [*changed]
@@ -105,7 +120,11 @@ class FetchWatch(Generic[Target]):
             self.subscribe(target, partition)
 
     def subscribe(self, target: Target, partition: Partition) -> None:
-        """Receive the notifications of `partition`, instead of those of a partition that `target` named before."""
+        """Receive the notifications of `partition`, and end any earlier subscription for `target`.
+
+        A `read_committed` consumer can read further only when the last stable offset advances, so it waits for that
+        instead of the high watermark.
+        """
         self.unsubscribe(target)
         if self._is_closed:
             return

@@ -1,12 +1,22 @@
-"""The DescribeConfigs entries that count the records which groups have not processed.
+"""Reports how many records a group has never processed, in the form of DescribeConfigs entries.
 
-Each kind of count has a key. The key itself is returned if this broker has the counts. A key `KEY.TOPIC-PARTITION`
-follows for each count that is not zero, with a null value if the count is unknown.
+Kafka has no API for these counts, so Strandline returns them as if they were settings of the group, which any admin client
+can read. A consumer group has *lost* the records that were deleted before it read them, and has *skipped* the existing
+records that an automatic offset reset passed over (`group.losses`). A share group can also give up on a record. It then
+writes a *dead letter* about the record to another topic, or else the record is *dropped*.
 
-| requested key | returned keys | source |
+A client requests one key, and receives a family of related keys:
+
+| requested key | also returned | which broker has the counts |
 |---|---|---|
-| `strandline.lost` | the same, `strandline.skipped`, `strandline.skipped-start`, `strandline.skipped-end` | coordinator |
-| `strandline.share.lost` | the same, `strandline.share.dropped`, `strandline.share.dead-letters` | the sum of all brokers |
+| `strandline.lost` | `strandline.skipped`, `strandline.skipped-start`, `strandline.skipped-end` | the coordinator |
+| `strandline.share.lost` | `strandline.share.dropped`, `strandline.share.dead-letters` | each has a part of the sum |
+
+The plain key only confirms that this broker has that kind of count. The counts follow in entries of the form
+`KEY.TOPIC-PARTITION`. If a group has lost 50 records in partition 3 of the topic "orders", for example, the entry
+"strandline.lost.orders-3" has the value 50. A count of zero has no entry, and an unknown count has a null value.
+
+This module collects the counts, and the handler of DescribeConfigs turns them into entries.
 """
 
 from __future__ import annotations
@@ -26,11 +36,11 @@ from strandline_cluster.group_config import (
 )
 
 GroupCounts: TypeAlias = dict[str, Mapping[tuple[str, int], int | None]]
-"""One group's counts by key, then by topic and partition."""
+"""One group's counts by key, then by topic and partition. A count of None is unknown."""
 
 
 async def consumer_group_counts(broker: BrokerApi, names: Collection[str]) -> dict[str, GroupCounts]:
-    """Return the counts of those groups that this broker coordinates."""
+    """Return the lost and skipped records of each named group. Groups that another broker coordinates are omitted."""
     report = await broker.groups.losses.report(names)
     by_group: dict[str, GroupCounts] = {}
     for name, lost in report.lost.items():
@@ -46,7 +56,10 @@ async def consumer_group_counts(broker: BrokerApi, names: Collection[str]) -> di
 
 
 def share_group_counts(broker: BrokerApi, names: Collection[str]) -> dict[str, GroupCounts]:
-    """Return what this broker has counted for share groups while it led their partitions."""
+    """Return the counts of each named share group, as far as this broker has seen them as a partition's leader.
+
+    A key is left out if this broker does not know that kind of count.
+    """
     losses, failures = broker.share_losses(), broker.share_failures()
     by_group: dict[str, GroupCounts] = {}
     for name in names:

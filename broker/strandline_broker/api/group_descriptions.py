@@ -1,7 +1,11 @@
-"""Builds the responses of ConsumerGroupDescribe and ShareGroupDescribe.
+"""Builds the responses of ConsumerGroupDescribe and ShareGroupDescribe, which have the same structure.
 
-A group can have thousands of members, and encoding them all at once would block the event loop. A group's row is therefore
-built by a generator, which estimates the time that it has used and yields for a pause after each slice of work.
+Each response has one entry, or *row*, for each group, and the row lists the group's members with their assignments. A
+group can have thousands of members, and encoding them all at once would keep the event loop from serving other clients. A
+row is therefore built by a generator, which encodes one member at a time and yields after about 3 ms of work. At each
+yield, `api.answer_rows` lets the event loop run.
+
+The generator reads no clock. It estimates the time from the numbers of members, topics and partitions.
 """
 
 from __future__ import annotations
@@ -17,10 +21,12 @@ from strandline_broker.machine import Body
 from strandline_broker.wire.cold import encode_row
 from strandline_cluster.acl import ResourceType
 
-# Approximate microseconds of work between two pauses, for one member, and for each topic in its assignments.
 _SLICE_WORK = 3_000
-_MEMBER_WORK = 12
-_TOPIC_WORK = 3
+"""The estimated microseconds of work after which the generator yields."""
+_MEMBER_WORK_US = 12
+"""The estimated cost of encoding one member. Every four topics that it subscribes to add a microsecond."""
+_TOPIC_WORK_US = 3
+"""The estimated cost of one topic in a member's assignments. Every eight partitions add a microsecond."""
 
 
 def describe_groups(
@@ -31,16 +37,20 @@ def describe_groups(
         request,
         "groups",
         dict.fromkeys(request.body.group_ids),
-        describe=lambda group_id: _describe(broker, request, group_id, look_up),
+        describe=lambda group_id: _describe_group(broker, request, group_id, look_up),
         error_row=consumer_describe_error,
         build_response=lambda rows: {"groups": rows},
     )
 
 
-def _describe(
+def _describe_group(
     broker: BrokerApi, request: Request, group_id: str, look_up: Callable[[str], Body]
 ) -> Generator[None, None, Body]:
-    """Build a group's row, with pauses between slices of its members."""
+    """Build a group's row, yield whenever a pause is due, and return the row.
+
+    The row reveals the names of the assigned topics, so the client needs Describe on each of them as well as on the group.
+    If it lacks one of these permissions, the whole group gets an error row.
+    """
     access, connection = broker.access, request.connection
     try:
         access.check(connection, DESCRIBE_GROUP, group_id)
@@ -57,9 +67,9 @@ def _describe(
                 if topic["topic_name"] not in authorized_topics:
                     access.check(connection, DESCRIBE_TOPIC, topic["topic_name"])
                     authorized_topics.add(topic["topic_name"])
-                work_us += _TOPIC_WORK + len(topic["partitions"]) // 8
+                work_us += _TOPIC_WORK_US + len(topic["partitions"]) // 8
             members.append(encode_row(request.api_key, request.version, "groups.members", member))
-            work_us += _MEMBER_WORK + len(member["subscribed_topic_names"]) // 4
+            work_us += _MEMBER_WORK_US + len(member["subscribed_topic_names"]) // 4
     except KafkaError as error:
         return consumer_describe_error(group_id, error)
     allowed: int = NOT_REQUESTED

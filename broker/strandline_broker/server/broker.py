@@ -223,10 +223,12 @@ class Broker:
         )
         self.logs.request_sync = self.flusher.request
         self.logs.retention_delay_ms = self._retention_delay_ms
-        self.file_worker = FileWorker(self._loop, self.disk_threads.changes, on_failed=self._sync_failed)
+        self.file_worker = FileWorker(
+            self._loop, self.disk_threads.file_change_pool, on_failed=self._sync_failed
+        )
         self.logs.cold_reads.start(self.disk_threads.reads)
         self.logs.request_changes = self.file_worker.request
-        self._spare_supply = SpareSupply(self._loop, self.disk_threads.spares, self.logs.spares)
+        self._spare_supply = SpareSupply(self._loop, self.disk_threads.spare_file_pool, self.logs.spares)
 
     @property
     def cluster_id(self) -> str:
@@ -373,7 +375,7 @@ class Broker:
     async def _save_stamp(self, stamp: int) -> None:
         if self.storage.health.full:
             raise OSError(errno.ENOSPC, "the last free space is reserved for deletions")
-        await self._loop.run_in_executor(self.disk_threads.executor, self._volume.save_stamp, stamp)
+        await self._loop.run_in_executor(self.disk_threads.serial_pool, self._volume.save_stamp, stamp)
 
     async def _exit_with_old_volume(self) -> None:
         try:
@@ -424,7 +426,7 @@ class Broker:
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,
-            executor=self.disk_threads.executor,
+            executor=self.disk_threads.serial_pool,
         )
         if self._inter_broker is not None:
             self._peers = self._inter_broker.peers(self._network)
@@ -455,7 +457,7 @@ class Broker:
             clock=self.clock,
             rng=self.rng,
             run_blocking=self.disk_threads.run,
-            open_blocking=self.disk_threads.run_parallel,
+            open_blocking=self.disk_threads.open_or_close_logs,
         )
         self.replicas = self.replication.replicas
         self._repairs = Repairs(
@@ -808,7 +810,7 @@ class Broker:
         await self.file_worker.drain()
         await self._spare_supply.remove_all()
         await self.log_failures.before_stop()
-        await self.disk_threads.wait_for_parallel()
+        await self.disk_threads.wait_for_openings_and_closings()
         clean = await self._close_logs()
         if clean and self.replicas.may_be_resumed:
             await self.disk_threads.run(self._volume.mark_clean_stop)
@@ -824,7 +826,9 @@ class Broker:
         closings = []
         for thread_index in range(min(OPENING_THREADS, len(logs))):
             logs_of_thread = logs[thread_index::OPENING_THREADS]
-            closings.append(self.disk_threads.run_parallel(partial(self.logs.close_logs, logs_of_thread)))
+            closings.append(
+                self.disk_threads.open_or_close_logs(partial(self.logs.close_logs, logs_of_thread))
+            )
         closed = all(await asyncio.gather(*closings))
         return bool(await self.disk_threads.run(lambda: self.logs.close(high_watermarks, closed=closed)))
 

@@ -226,7 +226,7 @@ class FetchHandler:
             session, targets = self._sessions.open(request, version, now, connection.principal)
         except KafkaError as error:
             return encode_fetch_response(version, header.correlation_id, int(error.code), 0, [])
-        if self._resets.awaited:
+        if self._resets.pending_by_connection:
             self._resets.note_fetch(connection, request, now)
         # A full fetch scans all its targets. An incremental fetch, whose session epoch is positive, scans fewer.
         watch, targets_to_scan = None, targets
