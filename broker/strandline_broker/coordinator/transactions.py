@@ -1,7 +1,18 @@
-"""A broker's transaction coordinator, which routes requests to shards and sends the markers for their decisions.
+"""Connects the transaction state machines of one broker to its API handlers and to the other brokers.
 
-The transaction logic is in the `txn` package. `__transaction_state` is created on first use: this module requests it from
-the controller, and clients retry until it exists.
+Each transactional id hashes to one partition of `__transaction_state`, and the leader of that partition is the id's
+coordinator. The broker keeps one *shard* for each such partition that it leads. A shard is a `TransactionShard`, which has
+the rules of transactions and does no I/O. A `Slot` binds the shard to its partition, and `CoordinatorRuntime` appends the
+shard's records. This module passes a transaction between these parts:
+
+1. An API handler calls `TransactionCoordinator.run`, which finds the shard of the id and runs the request on it.
+2. To end the transaction, the shard writes PrepareCommit or PrepareAbort. Once that record is committed, the outcome cannot
+   change any more. It is then called a *decision*.
+3. `MarkerSender` has a commit or abort *marker* written to every partition of the transaction.
+4. The shard learns which partitions have their marker. After the last one, it writes CompleteCommit or CompleteAbort.
+
+`__transaction_state` is created on first use. The first request that needs the topic annotates the ClusterState resource,
+which makes the controller create it. Clients get COORDINATOR_NOT_AVAILABLE meanwhile, and retry.
 
 Source: Apache Kafka 4.2, `TransactionCoordinator`.
 """
@@ -43,11 +54,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 MAX_IDS = 200_000
-"""Transactional ids that one broker coordinates."""
+"""The most transactional ids that one broker accepts. Each id stays in memory until it expires."""
 MAX_NAME_CHARACTERS = 64 << 20
-"""The total length of those ids."""
+"""The limit on the total length of those ids, because a client may choose very long ones."""
 STUCK_AFTER_MS = 60_000
-"""A transaction that has been in a Prepare state for this long is reported. A failover takes less."""
+"""A transaction that is still in a Prepare state after this time is reported as stuck. A failover takes less time."""
 
 
 class TransactionCoordinator:
@@ -69,25 +80,32 @@ class TransactionCoordinator:
         write_marker: WriteMarker,
         connect: Callable[[int], Awaitable[PeerConnection]],
     ) -> None:
-        """`write_marker` ends a transaction in a partition that this broker leads, `connect` reaches the other brokers."""
+        """Create a coordinator without shards. `reconcile` loads them.
+
+        `write_marker` appends a marker to a partition that this broker leads. `connect` opens a connection to the broker
+        with the given id, for the markers of all other partitions.
+        """
         self._view = view
         self._store = store
         self._clock = clock
         self._replicas = replicas
         self._loop = loop
         self._allocate_producer_id = allocate_producer_id
+        # The highest partition count of `__transaction_state` seen so far, or 0 until the topic exists.
         self._partition_count = 0
+        # The latest attempt to have that topic created. Only one attempt runs at a time.
         self._topic_request: asyncio.Task[None] | None = None
         self.outcomes = Counter({"commit": 0, "abort": 0})
-        """Transactions whose markers were sent, those of former coordinators included."""
+        """A metric: the decisions whose markers this broker began to send, even if a former coordinator made them."""
         self.hold = CommitHold(loop)
+        """Delays commit requests while a restore point is taken."""
         self.markers = MarkerSender(
             own_id,
             view=view,
             purged=PurgedPartitions(view, store, loop),
             write=write_marker,
             connect=connect,
-            confirmed=self._confirmed,
+            confirmed=self._report_markers_to_shard,
             loop=loop,
         )
         self._runtime = CoordinatorRuntime(
@@ -98,7 +116,7 @@ class TransactionCoordinator:
             loop=loop,
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
-            on_decided=self._decided,
+            on_decided=self._send_markers,
             on_unloaded=self.markers.forget,
         )
 
@@ -107,7 +125,11 @@ class TransactionCoordinator:
     def run(
         self, transactional_id: str, ticket: Ticket, operation: Callable[[TransactionShard, int], Effects]
     ) -> None:
-        """Run an operation on the id's shard, or fail `ticket` if the shard is unavailable."""
+        """Run an operation on the id's shard, or fail `ticket` if the shard is unavailable.
+
+        `ticket` is the request that waits for a response. `operation` receives the shard and the current time in
+        milliseconds, and must pass the ticket to the shard, which responds to it.
+        """
         try:
             slot = self._runtime.slot(self.partition_of(transactional_id))
         except KafkaError as error:
@@ -116,7 +138,11 @@ class TransactionCoordinator:
         self._runtime.run(slot, operation)
 
     def recordable(self, partition: TxnPartition) -> TxnPartition:
-        """Return a partition as every broker can handle it: without its topic id before format version 5."""
+        """Return the form of a partition that may be stored in a transaction's record.
+
+        Brokers know topic ids in transactions only from format version 5 on. Any broker may become the next coordinator, so
+        the id is left out until the whole cluster has reached that version.
+        """
         return partition if self._view.format_version >= FORMAT_5 else partition.by_name
 
     async def add_partitions(
@@ -126,7 +152,10 @@ class TransactionCoordinator:
         partitions: Iterable[TxnPartition],
         client_version: int,
     ) -> ErrorCode:
-        """Add partitions to a producer's transaction, and return the error code once that is committed."""
+        """Add partitions to a producer's transaction, and return the error code once that is committed.
+
+        `client_version` is the version of the transaction protocol that the producer uses.
+        """
         ticket = AwaitedTicket(error_only)
         added = [self.recordable(partition) for partition in partitions]
         self.run(
@@ -141,9 +170,11 @@ class TransactionCoordinator:
     async def admit(
         self, transactional_id: str, producer: ProducerEpoch, partitions: Sequence[TxnPartition], *, add: bool
     ) -> Mapping[TxnPartition, ErrorCode]:
-        """Add or verify partitions for their leader (KIP-890), and return an error code for each.
+        """Tell a partition leader whether it may append a producer's transactional records (KIP-890).
 
-        A client adds partitions by name. If the leader has another topic id for such a name, that id is added as well.
+        The result has an error code for each partition, and NONE allows the append. Producers of transaction version 2 rely
+        on the leader to add the partition to their transaction, so the leader sets `add`. Older producers send
+        AddPartitionsToTxn themselves, and without `add` this method verifies that they did.
         """
         if add:
             code = await self.add_partitions(transactional_id, producer, partitions, EPOCH_PER_TRANSACTION)
@@ -156,6 +187,8 @@ class TransactionCoordinator:
         verified = [partition for partition, code in codes.items() if code is ErrorCode.NONE]
         if not verified:
             return codes
+        # The producer added its partitions by name. If a topic was recreated since, the leader writes to a topic id that
+        # the transaction lacks. Markers are addressed by topic id, so that id must be added too.
         missing = shard.missing_ids(transactional_id, verified)
         if not missing:
             return codes
@@ -163,10 +196,14 @@ class TransactionCoordinator:
         return {**codes, **dict.fromkeys(missing, code)}
 
     async def new_producer_id(self, transactional_id: str, *, may_begin: bool = False) -> int:
-        """Return a new producer id if the transactional id's next transition may need one, and -1 otherwise.
+        """Allocate a producer id in advance if the next request for this transactional id may need one, or return -1.
 
-        `may_begin` allows an unknown or expired transactional id. Raises KafkaError as `shard` does,
-        COORDINATOR_LOAD_IN_PROGRESS if no producer id is available, and POLICY_VIOLATION at the limit on transactional ids.
+        A shard cannot wait for an allocation, so the handler calls this first and passes the result to the shard. A new
+        producer id is needed if the transactional id is unknown, or if its current producer id has run out of epochs. Only
+        InitProducerId may introduce an unknown or expired transactional id, and says so with `may_begin`.
+
+        Raises KafkaError as `shard` does, COORDINATOR_LOAD_IN_PROGRESS if no producer id is available, and POLICY_VIOLATION
+        at the limit on transactional ids.
         """
         shard = self.shard(transactional_id)
         if not shard.needs_producer_id(transactional_id):
@@ -206,13 +243,16 @@ class TransactionCoordinator:
         return self._runtime.active_slots()
 
     def unmarked_commits(self) -> Iterator[Unfinished]:
-        """See `TransactionShard.unmarked_commits`."""
+        """Yield the transactions that are being committed, and whose marker some partition has not confirmed yet."""
         for shard in self.shards():
             yield from shard.unmarked_commits()
 
     @property
     def is_loading(self) -> bool:
-        """Whether this broker leads a partition of `__transaction_state` whose shard does not serve."""
+        """Whether this broker leads a partition of `__transaction_state` whose shard is not active.
+
+        While this is true, `shards` omits some of the transactions that the broker is responsible for.
+        """
         topic = self._replicas.by_key.get(TRANSACTION_STATE)
         if topic is None:
             return False
@@ -220,11 +260,13 @@ class TransactionCoordinator:
         return len(self._runtime.active_slots()) < led_count
 
     def partition_of(self, transactional_id: str) -> int:
-        """Return the partition of `__transaction_state` that an id belongs to, as `GroupCoordinator.partition_of` does.
+        """Return the partition of `__transaction_state` that an id belongs to.
 
         If the topic does not exist, this requests its creation and raises KafkaError(COORDINATOR_NOT_AVAILABLE).
         """
         topic = self._view.topic_by_name(TRANSACTION_STATE)
+        # The partition count is fixed when the topic is created. A lower count can only mean that the cluster store has
+        # lost data. It is ignored, because it would hash ids to partitions that do not have their state.
         if topic is not None and topic.partition_count > self._partition_count:
             self._partition_count = topic.partition_count
         if not self._partition_count:
@@ -241,9 +283,10 @@ class TransactionCoordinator:
 
     def _request_topic(self) -> None:
         if self._topic_request is None or self._topic_request.done():
-            self._topic_request = self._loop.create_task(self._announce_use())
+            self._topic_request = self._loop.create_task(self._annotate_cluster_state())
 
-    async def _announce_use(self) -> None:
+    async def _annotate_cluster_state(self) -> None:
+        """Ask the controller to create `__transaction_state`. After a failure, a client's next retry asks again."""
         if self._view.state is not None and self._view.state.uses_transactions:
             return  # already requested
         try:
@@ -253,13 +296,16 @@ class TransactionCoordinator:
 
     # -- decisions -----------------------------------------------------------------------------------------------------
 
-    def _decided(self, slot: Slot[TransactionShard], decision: Decision) -> None:
+    def _send_markers(self, slot: Slot[TransactionShard], decision: Decision) -> None:
+        """Start to deliver the markers of a decision. They carry the slot's epoch, which fences earlier coordinators."""
         self.outcomes["commit" if decision.committed else "abort"] += 1
         self.markers.send(slot, slot.epoch, decision)
 
-    def _confirmed(self, job: Job, partitions: Iterable[TxnPartition]) -> None:
+    def _report_markers_to_shard(self, job: Job, partitions: Iterable[TxnPartition]) -> None:
+        """Tell the shard that made a decision which partitions need no marker any more."""
         slot = job.owner
         assert isinstance(slot, Slot)
+        # This broker may have lost the shard while the markers were in flight. The next coordinator then sends them again.
         if slot.phase is Phase.ACTIVE and slot.leading:
             self._runtime.run(
                 slot, lambda shard, now_ms: shard.markers_written(job.decision, partitions, now_ms)
@@ -279,12 +325,14 @@ class TransactionCoordinator:
         if not stuck:
             return ""
         oldest = min(stuck, key=lambda entry: (entry.transaction.updated_ms, entry.transactional_id))
-        awaited = self._describe(min(oldest.partitions)) if oldest.partitions else TRANSACTION_STATE
+        # If no partition lacks its marker, the transaction waits only for the commit of its own Complete record.
+        blocker = self._describe_partition(min(oldest.partitions)) if oldest.partitions else TRANSACTION_STATE
         others = f" ({len(stuck) - 1} more are stuck)" if len(stuck) > 1 else ""
         state = oldest.transaction.state.text
-        return f"transaction {quoted(oldest.transactional_id)} is in {state} and waits for {awaited}{others}"
+        return f"transaction {quoted(oldest.transactional_id)} is in {state} and waits for {blocker}{others}"
 
-    def _describe(self, partition: TxnPartition) -> str:
+    def _describe_partition(self, partition: TxnPartition) -> str:
+        """Name a partition for the operator, and mention if its topic is deleted or unknown."""
         view = self._view
         name = f"{partition.topic}-{partition.partition}"
         if partition.topic_id in view.hidden_topics:

@@ -1,28 +1,37 @@
-"""Counts the records that a group never read: *lost* ones were deleted first, and *skipped* ones still existed.
+"""Counts the records that a consumer group never read, so that operators can see when a group has missed data.
 
-A committed offset below the log start is *overtaken*. The offsets in between are reported as lost at once, but the count is
-provisional, because a consumer may have fetched them already. The commit that passes them decides:
+A group can miss records in two ways:
 
-| commit | added to the stored count |
-|---|---|
-| by a consumer | the *skips* that it passes: ranges for which the leader returned OFFSET_OUT_OF_RANGE |
-| the same, if the group was overtaken without members, or under a former leader | the provisional count |
-| a *reset*: backwards, or by a tool for a stopped group | all offsets from the former offset to the log start |
-| the first in a partition | nothing |
-
-So a late commit loses nothing, and neither does an application that deletes what it has read. Compaction does not move the
-log start. Deleted records cannot be examined, so the unit is offsets.
-
-A consumer with `auto.offset.reset=latest` follows a skip with a *jump* to the end of the partition. A consumer's commit
-adds the records of the jumps that it passes to the skipped records. A reset adds none, because it is deliberate. A reset
-backwards removes the skipped records that are ahead of the group again.
+- Records are *lost* if they were deleted, for example by retention, before the group read them.
+- Records are *skipped* if they still existed, but a consumer with `auto.offset.reset=latest` went past them.
 
 For example, a stopped group has committed offset 100, and retention moves the log start to 150. The group has lost 50
-offsets. A consumer with `auto.offset.reset=latest` then starts, jumps to the end of the partition at 400, and commits. The
-50 lost offsets are now final, and the 250 records from 150 on are skipped.
+offsets. A consumer then starts, gets OFFSET_OUT_OF_RANGE, continues at the end of the partition at 400, and commits. The
+250 records from 150 on are skipped. The partition's leader remembers both steps. It calls the deleted range from 100 to 150
+a *skip*, and the existing range from 150 to 400 a *jump*. So skips add to the lost records, and jumps add to the skipped
+records. Deleted records cannot be examined, so losses are counted in offsets.
 
-A commit only notes that the offset has moved. `coordinator.losses` later opens a `Check`, completes it with the responses
-of the partition's leader, and passes it to `LossLedger.settle`.
+Offsets alone do not prove a loss. A committed offset below the log start is called *overtaken*, but a running consumer may
+have fetched the deleted records already and merely be late with its commit. The offsets between the committed offset and
+the log start are therefore reported as lost at once, but only *provisionally*. The next commit decides:
+
+| commit | added to the stored count of lost offsets |
+|---|---|
+| a consumer advances | the skips that the commit passes |
+| the same, but the group had no members when it was overtaken, or the leader has changed since | the provisional count |
+| a *reset*: the commit goes backwards, or comes from a tool | all offsets from the former offset to the log start |
+| the group's first commit in the partition | nothing |
+
+So a late commit loses nothing, and neither does an application that deletes what it has read. Compaction loses nothing
+either, because it does not move the log start. A reset adds no skipped records, because it is deliberate. A reset backwards
+subtracts the skipped records that the group will now read after all.
+
+Commits must not wait for the partition's leader, so the counting happens afterwards, in a *check*:
+
+1. The shard's `OffsetStore` calls `LossLedger.note_commit`, which only notes that the offset has moved.
+2. `coordinator.losses` periodically asks which offsets are due, and calls `LossLedger.open_check` for each.
+3. It completes each `Check` with the log start, the skips and the jumps that the leader reports.
+4. `LossLedger.settle` applies the table above, and `LossLedger.write` stores the changed counts in `__consumer_offsets`.
 """
 
 from __future__ import annotations
@@ -45,7 +54,7 @@ from strandline_broker.group.records import (
 from strandline_broker.group.requests import ZERO_UUID
 
 _NOTHING_UNREAD: Final = 1 << 63
-"""Takes the place of the former offset in a first commit. It is above every log start."""
+"""Stands for the former offset in a tool's first commit. It is above every log start, so that reset loses nothing."""
 
 
 class Offsets(Protocol):
@@ -71,17 +80,25 @@ class Move(NamedTuple):
 
 
 class _Overtaken(NamedTuple):
-    """What a check saw when it found a committed offset below the log start."""
+    """What a check saw when it found a committed offset below the log start.
+
+    A later check needs these facts to decide whether the provisional count becomes final.
+    """
 
     log_start: int
     leader_epoch: int
+    """The partition's leader epoch. A new leader does not know the skips that its predecessor saw."""
     had_members: bool
     """Whether the group had members or a pending commit, so that a consumer may have fetched the deleted records."""
 
 
 @dataclass(slots=True)
 class Check:
-    """One committed offset under examination. The fields with defaults come from the partition's leader."""
+    """The facts about one committed offset from which `LossLedger.settle` updates its counts.
+
+    `LossLedger.open_check` sets the fields without defaults. The caller sets the others once the partition's leader has
+    responded.
+    """
 
     key: OffsetKey
     offset: int
@@ -93,11 +110,11 @@ class Check:
     log_start: int = -1
     leader_epoch: int = -1
     skips: list[range] = field(default_factory=list)
-    """The skips that start in `passed`."""
+    """The deleted ranges for which the leader returned OFFSET_OUT_OF_RANGE, as far as they start in `passed`."""
     jumps: list[Skipped] = field(default_factory=list)
-    """The jumps after these skips that end in `passed`."""
+    """The existing records that consumers jumped over after these skips, as far as the jumps end in `passed`."""
     empty_until: int = 0
-    """There is no record from `unread_from` up to this offset."""
+    """From `unread_from` up to this offset, the log has only markers and aborted records. 0 if that is not known."""
     has_unread_records: bool = False
     """Whether the leader has counted records at or after `unread_from`."""
 
@@ -117,7 +134,11 @@ class Check:
 
 
 class _Counts:
-    """The settled count of each offset, and whether the log has that count."""
+    """The final counts of each committed offset, and which of them still have to be written to the log.
+
+    A count changes in memory first and is written later, in a record of its own. It cannot be part of the offset's record,
+    because rewriting that record would override the offset of an open transaction.
+    """
 
     def __init__(self, offsets: Offsets) -> None:
         self._offsets = offsets
@@ -177,6 +198,7 @@ class _Counts:
         keys = dict.fromkeys(islice(self._unstored, limit))
         for key in keys:
             del self._unstored[key]
+            # The offset may be gone, or its deletion may be in flight. Its count must not outlive it in the log.
             if key in self._losses and self._offsets.newest(key) is not None:
                 self._in_log.add(key)
                 out.record(encode_loss_key(key), encode_loss_value(self._losses[key]))
@@ -194,27 +216,34 @@ class _Counts:
 
 
 class LossLedger:
-    """Tracks which offsets of one shard need a check, and applies the results of the checks to their counts."""
+    """Tracks which offsets of one shard need a check, and applies the results of the checks to their counts.
+
+    An offset that a consumer advances is in `_moves` until its next check, and then in `_recently_moved` for one more
+    check. If it has not moved again by then, it leaves both queues and is checked only when its count is requested. An idle
+    group therefore causes no requests to leaders.
+    """
 
     def __init__(self, offsets: Offsets) -> None:
         self._offsets = offsets
         self._counts = _Counts(offsets)
-        # None until `start`, so that the commits that are replayed from the log are ignored.
+        # Wakes the task that runs the checks. It is None until `start`, so that commits replayed from the log are ignored.
         self._on_urgent: Callable[[], None] | None = None
 
-        # Queues of offsets that wait for a check. They are ordered, which keeps the simulator deterministic.
-        # Offsets that have moved since their last check.
+        # The next three dictionaries are queues of offsets that wait for a check. Unlike sets, they have a fixed order,
+        # which keeps the simulator deterministic.
+        # The offsets that have moved since their last check.
         self._moves: dict[OffsetKey, Move] = {}
-        # Offsets with a reset. Their check needs the log start as it was at the commit.
+        # The offsets that were reset. They are checked at once, because a deletion between the reset and its check would
+        # look like a deliberate reset to deleted offsets.
         self._urgent: dict[OffsetKey, None] = {}
-        # Offsets that had moved at their last check. If they stay, the next check looks for markers after them.
+        # The offsets that had moved at their last check. If one has stopped since, its next check finds out whether any
+        # readable records follow it (see `needs_count`).
         self._recently_moved: dict[OffsetKey, None] = {}
 
-        # Results of the last check.
-        # Offsets below the log start, whose count is provisional.
+        # The offsets that their last check found below the log start. Their count is provisional.
         self._overtaken: dict[OffsetKey, _Overtaken] = {}
-        # Offsets that a record is known to follow, so that the leader need not count again.
-        self._before_records: set[OffsetKey] = set()
+        # The offsets after which their last check found readable records, so the leader need not count those again.
+        self._followed_by_records: set[OffsetKey] = set()
 
     # -- changes of committed offsets ----------------------------------------------------------------------------------
 
@@ -226,7 +255,11 @@ class LossLedger:
     def note_commit(
         self, key: OffsetKey, old: OffsetValue | None, new: OffsetValue, committer: Committer
     ) -> None:
-        """Note that a commit has taken effect. This runs for every offset of every commit."""
+        """Queue an offset for a check, because a commit has changed it from `old` to `new`.
+
+        A consumer's progress waits for the next periodic check, whereas a reset requests a check at once. This runs for
+        every offset of every commit, so it must stay cheap.
+        """
         if self._on_urgent is None:
             return
         if old is None or old.offset < 0 or not is_same_topic(old.topic_id, new.topic_id):
@@ -235,7 +268,8 @@ class LossLedger:
             if committer is Committer.MEMBER:
                 self._moves[key] = Move(new.offset)
                 return
-            # A tool may choose an offset that was deleted long ago, such as 0.
+            # A tool may choose an offset that was deleted long ago, such as 0, which is no loss. Treating the commit as a
+            # reset makes the check start counting at the current log start.
             self._moves[key] = Move(_NOTHING_UNREAD, _NOTHING_UNREAD)
         elif new.offset == old.offset:
             return
@@ -258,10 +292,10 @@ class LossLedger:
         self._counts.forget(key)
 
     def dismiss(self, key: OffsetKey) -> None:
-        """Drop the pending checks of an offset."""
+        """Remove an offset from all queues and drop the findings of its last check. Its final counts stay."""
         for table in (self._moves, self._urgent, self._recently_moved, self._overtaken):
             table.pop(key, None)
-        self._before_records.discard(key)
+        self._followed_by_records.discard(key)
 
     # -- checks --------------------------------------------------------------------------------------------------------
 
@@ -275,7 +309,10 @@ class LossLedger:
         return list(self._moves | self._recently_moved)
 
     def needs_check(self, key: OffsetKey, offset: int, topic_id: UUID, log: range) -> bool:
-        """Return whether a check could change anything, given the offsets that the partition has."""
+        """Return whether `count` may be outdated for this offset, so that a check is worth its requests to the leader.
+
+        `log` is the range from the partition's log start to its high watermark.
+        """
         if key in self._moves or key in self._overtaken:
             return True
         if offset >= log.stop:
@@ -286,8 +323,13 @@ class LossLedger:
         return unread_from < log.stop and self.needs_count(key)
 
     def needs_count(self, key: OffsetKey) -> bool:
-        """Return whether an offset has stopped, and may be followed only by markers and aborted records."""
-        return key not in self._moves and key not in self._before_records and key not in self._overtaken
+        """Return whether a check should ask the leader to count the readable records after this offset.
+
+        A group that has read everything may still stand before transaction markers and aborted records. Their deletion is
+        no loss, but that can be established only while they exist. The question is unnecessary while the offset moves or
+        once the answer is known, and comes too late if the offset is overtaken.
+        """
+        return key not in self._moves and key not in self._followed_by_records and key not in self._overtaken
 
     def open_check(self, key: OffsetKey, topic_id: UUID) -> Check | None:
         """Return a check, or None if the group has no offset in the topic with this id."""
@@ -297,7 +339,12 @@ class LossLedger:
         return Check(key, value.offset, self._moves.get(key), self._counts.get(key, topic_id))
 
     def settle(self, check: Check, *, has_members: bool, is_exempt: bool) -> None:
-        """Apply a completed check, unless a reset or another check has outdated it. An exempt offset loses nothing."""
+        """Update an offset's counts from a completed check, and record what its next check starts from.
+
+        Commits and other checks continue while the leader is queried, so the check may be outdated. It is then ignored.
+        `has_members` says whether the group has members now. `is_exempt` means that a mirror only copies this offset from
+        the cluster in which the group really reads, so that a deletion here is no loss.
+        """
         key = check.key
         current = self.open_check(key, check.loss.topic_id)
         if current is None or _is_outdated(check, current):
@@ -305,7 +352,7 @@ class LossLedger:
         has_advanced_during_check = current.offset != check.offset
 
         overtaken = self._overtaken.get(key)
-        loss = _rebased(check, added=0) if is_exempt else _loss_after(check, overtaken)
+        loss = _with_new_baseline(check, added=0) if is_exempt else _loss_after(check, overtaken)
         loss = loss._replace(skipped=_skipped_after(check, overtaken))
         if loss != check.loss:
             self._counts.put(key, loss)
@@ -315,7 +362,7 @@ class LossLedger:
         if check.move is not None:
             self._recently_moved[key] = None
         elif check.has_unread_records:
-            self._before_records.add(key)
+            self._followed_by_records.add(key)
         if has_advanced_during_check:
             self._moves[key] = Move(check.offset)
 
@@ -371,7 +418,10 @@ def is_same_topic(stored_id: UUID, topic_id: UUID) -> bool:
 
 
 def _is_outdated(check: Check, current: Check) -> bool:
-    """Return whether a completed check no longer applies. `current` is a check of the same offset that was opened now."""
+    """Return whether a reset or another check has invalidated a completed check.
+
+    `current` is a newly opened check of the same offset, and serves only for the comparison.
+    """
     if current.move is not check.move or current.loss != check.loss:
         return True
     if current.offset == check.offset:
@@ -381,18 +431,22 @@ def _is_outdated(check: Check, current: Check) -> bool:
 
 
 def _loss_after(check: Check, overtaken: _Overtaken | None) -> LossValue:
-    """Apply the table in the module's docstring."""
+    """Return the count of lost offsets after a check, by the table in the module's docstring.
+
+    `overtaken` is what the previous check found, or None if the offset was not below the log start then.
+    """
     loss, passed = check.loss, check.passed
     lost_in_skips = 0
     for skip in check.skips:
         uncounted = range(max(skip.start, loss.settled_until), min(skip.stop, passed.stop))
         lost_in_skips += len(uncounted)
     presumed_lost = _presumed_lost_until(check, overtaken) - max(passed.start, loss.settled_until)
+    # The skips and the presumed loss are two measures of the same deleted offsets, so they must not be summed.
     added = max(lost_in_skips, presumed_lost)
 
     if check.move is not None and check.move.reset_from is not None:
         lost_before_reset = max(0, check.log_start - max(passed.stop, loss.settled_until))
-        return _rebased(check, added + lost_before_reset)
+        return _with_new_baseline(check, added + lost_before_reset)
 
     # Offsets without records cannot be lost, so they are settled. That applies only from the log start on, because the
     # leader also finds no records in offsets that it has already deleted.
@@ -402,7 +456,12 @@ def _loss_after(check: Check, overtaken: _Overtaken | None) -> LossValue:
 
 
 def _presumed_lost_until(check: Check, overtaken: _Overtaken | None) -> int:
-    """Return the offset below which the passed offsets are lost even without a skip, or 0."""
+    """Return the offset up to which the provisional count becomes final without the evidence of a skip, or 0.
+
+    This applies once commits have passed the log start that overtook the group. If the group had no members then, no
+    consumer can have fetched the deleted records. If the leader has changed since, the skips are forgotten, and the loss is
+    assumed.
+    """
     if overtaken is None or check.passed.stop < overtaken.log_start:
         return 0
     may_lack_skips = not overtaken.had_members or overtaken.leader_epoch != check.leader_epoch
@@ -410,7 +469,7 @@ def _presumed_lost_until(check: Check, overtaken: _Overtaken | None) -> int:
 
 
 def _skipped_after(check: Check, overtaken: _Overtaken | None) -> Skipped:
-    """Add the jumps that the commits have passed, and remove the records that a reset has recovered."""
+    """Return the skipped records after a check: plus the jumps that commits passed, minus those that a reset recovers."""
     skipped = check.loss.skipped
     for jump in check.jumps:
         # Records that were deleted between the jump and the commit may count as lost already.
@@ -430,7 +489,11 @@ def _skipped_after(check: Check, overtaken: _Overtaken | None) -> Skipped:
     return Skipped(records, skipped.start, readable_from) if records > 0 else Skipped()
 
 
-def _rebased(check: Check, added: int) -> LossValue:
-    """Return a count to which only later deletions can add."""
+def _with_new_baseline(check: Check, added: int) -> LossValue:
+    """Return the count plus `added`, marked so that the offsets that are already deleted never add to it again.
+
+    For example, a group is reset to offset 0 while the log starts at 150. Its offset is now below the log start, but only
+    deletions from 150 on are new losses.
+    """
     settled_until = check.log_start if check.offset < check.log_start else 0
     return LossValue(check.loss.topic_id, check.loss.lost + added, settled_until)

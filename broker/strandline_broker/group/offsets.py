@@ -1,9 +1,19 @@
-"""The committed offsets of a shard's groups: commit, fetch, deletion and expiry.
+"""Stores the committed offsets of a shard's groups, and implements their commit, fetch, deletion and expiry.
 
-An `OffsetStore` tracks committed offsets, uncommitted writes, and offsets in open transactions. Readers see only committed
-offsets. Deletion and expiry use the newest offsets, whether or not they are committed.
+`GroupShard` owns one `OffsetStore` and calls the functions of this module for each request. An offset that a client commits
+is a record in `__consumer_offsets`, and passes through these stages:
 
-Offsets expire after `offsets.retention.minutes`:
+1. *In flight.* The record is appended, but not replicated yet. The append may still fail.
+2. *In a transaction.* This stage exists only for TxnOffsetCommit. The record is replicated, but the producer's transaction
+   may still abort.
+3. *Committed.* OffsetFetch returns the offset.
+
+Readers see only the last stage (`OffsetStore.current`). Deletion and expiry append records after those in flight, so they
+must decide by the offset that the log will have by then (`OffsetStore.newest`).
+
+A *simple consumer* assigns its own partitions and commits without joining the group. Admin tools commit in the same way.
+
+Offsets expire after `offsets.retention.minutes`. When that period starts depends on the group:
 
 | group | retention starts |
 |---|---|
@@ -18,8 +28,8 @@ An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead
 is deleted. Kafka counts from the commit for an empty consumer group too, so there the offset of an idle partition can
 expire while all members restart.
 
-When a partition of `__consumer_offsets` is recovering, the offsets in a snapshot are converted back into records (design
-section 7.1).
+Committed offsets are also saved in the bucket as snapshots, which are read from a `Cut`. When a partition of
+`__consumer_offsets` recovers from a loss of data, `missing_records` converts a snapshot back into records.
 
 Source: Kafka 4.2, `OffsetMetadataManager` (`commitOffset`, `fetchOffsets`, `fetchAllOffsets`, `deleteOffsets`; pending
 appends take the place of its timeline snapshots), `ClassicGroup` (`validateOffsetCommit`, `validateOffsetDelete`,
@@ -65,33 +75,39 @@ if TYPE_CHECKING:
 _Topics: TypeAlias = "dict[str, dict[int, tuple[int, OffsetValue]]]"
 
 #: OffsetCommit returns GROUP_ID_NOT_FOUND from this version on, and ILLEGAL_GENERATION before it.
-_COMMIT_NOT_FOUND = 9
+_FIRST_VERSION_WITH_GROUP_NOT_FOUND = 9
+#: What OffsetFetch reports as the offset and the leader epoch of a partition without a committed offset.
 _NO_OFFSET = -1
 _NO_EPOCH = -1
 
 
 class OffsetTable:
-    """Offsets by group, topic and partition.
+    """Offsets by group, topic and partition. One table has the committed offsets, and each open transaction has another.
 
-    Each offset is stored as a plain (order, value) pair, because every commit creates one. The *order* grows with each
-    write of the shard. It decides which write wins if an offset is written both inside and outside a transaction.
+    Each entry is a pair (order, value). The *order* is a number that grows with each write of the shard, so it tells which
+    of two writes is later in the log. That decides which one wins if an offset is written both inside and outside a
+    transaction. The pair is a plain tuple, because every commit creates one.
     """
 
     __slots__ = ("_cuts", "_groups", "changes", "count", "text")
 
     def __init__(self) -> None:
         self._groups: dict[str, _Topics] = {}
-        # The latest cut of each reader.
+        # The latest cut of each reader, by the reader's name. Every cut must be told before a group changes.
         self._cuts: dict[str, Cut] = {}
         self.count = 0
         """The number of offsets."""
         self.text = 0
-        """The total length of the offsets' metadata."""
+        """The total length of the offsets' metadata strings, in characters. The coordinator limits it."""
         self.changes = 0
-        """The number of puts and removals so far."""
+        """The number of puts and removals so far. If it is unchanged, the last snapshot is still current."""
 
     def cut(self, reader: str = "") -> Cut:
-        """Return a point-in-time view of the table. This invalidates the reader's earlier cut."""
+        """Return a view of the table as it is now, which later changes do not affect.
+
+        `reader` is any name that distinguishes independent users of cuts. The table maintains only one cut per name, so the
+        reader must not use its earlier cut any more.
+        """
         self._cuts[reader] = Cut(self._groups)
         return self._cuts[reader]
 
@@ -152,7 +168,7 @@ class OffsetTable:
         return list(self._groups)
 
     def items(self) -> Iterator[tuple[OffsetKey, int, OffsetValue]]:
-        """Iterate over everything."""
+        """Yield (key, order, offset) for every entry."""
         for group_id, topics in self._groups.items():
             for topic, partitions in topics.items():
                 for partition, (order, value) in partitions.items():
@@ -160,14 +176,17 @@ class OffsetTable:
 
 
 class Cut:
-    """A copy-on-write view of a table at one moment, which is read group by group while the table keeps changing.
+    """A view of an `OffsetTable` at one moment, which is read group by group while the table keeps changing.
 
-    A group is copied before its first change, so each group is copied at most once.
+    A snapshot must be consistent, but copying a large table at once would block the event loop. The cut therefore shares
+    each group's dictionaries with the table, and copies a group only when the table is about to change it or when the
+    reader takes it. Each group is copied at most once.
     """
 
     __slots__ = ("_copied", "_untouched")
 
     def __init__(self, groups: dict[str, _Topics]) -> None:
+        # A group that the reader has not taken yet is in one of these two: still shared with the table, or already copied.
         self._untouched = groups.copy()
         self._copied: dict[str, _Topics] = {}
 
@@ -175,7 +194,7 @@ class Cut:
         """Copy a group before the table modifies it."""
         topics = self._untouched.pop(group_id, None)
         if topics is not None:
-            self._copied[group_id] = _copy(topics)
+            self._copied[group_id] = _copy_topics(topics)
 
     def take(self) -> tuple[str, _Topics] | None:
         """Return another group with its (order, offset) by topic and partition, or None when all have been returned."""
@@ -184,10 +203,10 @@ class Cut:
         if not self._untouched:
             return None
         group_id, topics = self._untouched.popitem()
-        return group_id, _copy(topics)
+        return group_id, _copy_topics(topics)
 
 
-def _copy(topics: _Topics) -> _Topics:
+def _copy_topics(topics: _Topics) -> _Topics:
     return {topic: partitions.copy() for topic, partitions in topics.items()}
 
 
@@ -208,19 +227,24 @@ class DeletedTopics(NamedTuple):
 
 
 class OffsetStore:
-    """Committed offsets of a shard and the changes that are not committed yet."""
+    """All offsets of one shard, in each of the three stages that the module's docstring describes.
+
+    `write` puts a change in flight. The shard later reports the outcome of the append with `committed_changes` or
+    `failed_changes`, and the end of a transaction with `end_transaction`.
+    """
 
     __slots__ = ("_in_flight", "_order", "_transaction_counts", "_transactions", "committed", "losses")
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
         self.losses = LossLedger(self)
-        # group -> key -> uncommitted changes, oldest first. None is a removal.
+        # By group id and key, the changes in flight as (order, value), oldest first. A value of None is a removal.
         self._in_flight: dict[str, dict[OffsetKey, list[tuple[int, OffsetValue | None]]]] = {}
         # producer id -> offsets that its open transaction holds.
         self._transactions: dict[int, OffsetTable] = {}
         # The number of open transactions with an offset for each key. OffsetFetch checks this for every partition.
         self._transaction_counts: dict[OffsetKey, int] = {}
+        # The order of the latest write. See `OffsetTable`.
         self._order = 0
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -297,7 +321,10 @@ class OffsetStore:
     # -- writing -------------------------------------------------------------------------------------------------
 
     def write(self, key: OffsetKey, value: OffsetValue | None, out: Outbox) -> None:
-        """Append an offset, or its removal; readers see it when it is committed."""
+        """Append the record of an offset, or a tombstone if `value` is None. Readers see the change once it is committed.
+
+        A tombstone also deletes the offset's count of lost records.
+        """
         self._order += 1
         change = self._order, value
         self._in_flight.setdefault(key.group_id, {}).setdefault(key, []).append(change)
@@ -312,11 +339,15 @@ class OffsetStore:
         producer_id: int = -1,
         committer: Committer = Committer.MEMBER,
     ) -> None:
-        """Apply the changes of a committed append. Transactional changes stay pending until the transaction ends."""
+        """Apply the changes of an append that is now committed.
+
+        `producer_id` is -1 unless the append belongs to a transaction, whose offsets stay pending until it ends.
+        `committer` lets the count of lost records tell a consumer's progress from a reset.
+        """
         for key, change in changes:
             self._remove_in_flight(key, change)
             order, value = change
-            self._put(key, value, order, producer_id, committer)
+            self._apply_record(key, value, order, producer_id, committer)
 
     def failed_changes(self, changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]]) -> None:
         """Forget the changes of an append that was not written."""
@@ -332,7 +363,8 @@ class OffsetStore:
             if not group:
                 del self._in_flight[key.group_id]
 
-    def _remove(self, key: OffsetKey) -> None:
+    def _remove_everywhere(self, key: OffsetKey) -> None:
+        """Remove an offset, also from open transactions, whose commit would otherwise bring it back."""
         self.committed.remove(key)
         self.losses.forget(key)
         transaction_count = self._transaction_counts.pop(key, 0)
@@ -347,13 +379,14 @@ class OffsetStore:
     def replay(self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int) -> None:
         """Apply a record from the log. `order` is the record's log offset."""
         self._order = max(self._order, order)
-        self._put(key, value, order, producer_id, Committer.UNKNOWN)
+        self._apply_record(key, value, order, producer_id, Committer.UNKNOWN)
 
-    def _put(
+    def _apply_record(
         self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int, committer: Committer
     ) -> None:
+        """Apply a committed record: a tombstone, a plain offset, or an offset in the transaction of `producer_id`."""
         if value is None:
-            self._remove(key)
+            self._remove_everywhere(key)
         elif producer_id < 0:
             replaced = self.committed.put(key, order, value)
             self.losses.note_commit(key, replaced, value, committer)
@@ -384,7 +417,7 @@ def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
     if group is None:
         if is_simple_consumer:
             return ErrorCode.NONE
-        if request.api_version >= _COMMIT_NOT_FOUND:
+        if request.api_version >= _FIRST_VERSION_WITH_GROUP_NOT_FOUND:
             return ErrorCode.GROUP_ID_NOT_FOUND
         return ErrorCode.ILLEGAL_GENERATION
     if isinstance(group, ShareGroup):
@@ -394,6 +427,7 @@ def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
     if is_simple_consumer and group.state is GroupState.EMPTY:
         return ErrorCode.NONE
     if is_simple_consumer and not request.member_id and request.group_instance_id is None:
+        # The group has members, and a client outside the group must not overwrite their offsets.
         return ErrorCode.UNKNOWN_MEMBER_ID
     error = group.validate_member(request.member_id, request.group_instance_id)
     if error is not ErrorCode.NONE:
@@ -419,6 +453,7 @@ def check_transactional_commit(group: Group | None, request: CommitRequest) -> E
         return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ConsumerGroup):
         return group.check_commit(request, transactional=True)
+    # A producer from before KIP-447 does not name its consumer, so there is no membership to check.
     is_anonymous = not request.member_id and request.group_instance_id is None
     if is_simple_consumer and (group.state is GroupState.EMPTY or is_anonymous):
         return ErrorCode.NONE
@@ -435,6 +470,7 @@ def commit(
     if isinstance(group, ClassicGroup) and request.member_id in group.members and out.append.transaction < 0:
         classic_protocol.renew_session(group, group.members[request.member_id], out)
     if request.generation_id < 0:
+        # The sender is not a member. If the group once had members, the sender is presumably a tool that resets offsets.
         had_members = group is not None and bool(group.protocol_type)
         out.append.committer = Committer.TOOL if had_members else Committer.UNKNOWN
     topics = []
@@ -450,6 +486,7 @@ def commit(
 def _commit_one(
     offsets: OffsetStore, request: CommitRequest, topic: TopicCommit, partition: PartitionCommit, out: Outbox
 ) -> ErrorCode:
+    """Write the offset of one partition and return NONE, or return why the offset cannot be stored."""
     metadata = partition.metadata or ""
     if _utf16_length(metadata) > out.config.offset_metadata_max_bytes:
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
@@ -469,12 +506,16 @@ def _commit_one(
 
 
 def _utf16_length(text: str) -> int:
-    """Return the length as Java counts it."""
+    """Return the length in UTF-16 code units, because Kafka applies the limit on metadata to Java's string length."""
     return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
 
 
 def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTopics) -> Body:
-    """Return committed offsets, with -1 if there is none or it is from an earlier topic of that name (KAFKA-19154)."""
+    """Return one group's entry in an OffsetFetch response.
+
+    A partition gets the offset -1 if it has none. The same applies if its offset was committed for a deleted topic of the
+    same name, because that offset means nothing in the new topic (KAFKA-19154).
+    """
     topics = request.topics
     if topics is None:
         topics = _partitions_with_offsets(offsets, request.group_id, deleted)
@@ -544,6 +585,7 @@ def check_delete(group: Group | None) -> ErrorCode:
     """Return why no offsets of this group may be deleted, or NONE."""
     if group is None or isinstance(group, ShareGroup):
         return ErrorCode.GROUP_ID_NOT_FOUND
+    # The subscriptions of other protocol types, such as Kafka Connect's, cannot be read, so any offset may be in use.
     if isinstance(group, ClassicGroup) and not group.is_empty and not group.uses_consumer_protocol:
         return ErrorCode.NON_EMPTY_GROUP
     return ErrorCode.NONE
@@ -575,7 +617,10 @@ def delete(
 
 
 def _retention_start_ms(group: Group, value: OffsetValue) -> int | None:
-    """Return when the offset's retention began, None while it may not expire."""
+    """Return when the offset's retention period began, or None if the offset must not expire now.
+
+    This implements the table in the module's docstring. The caller has checked that no member subscribes to the topic.
+    """
     if isinstance(group, ConsumerGroup):
         if group.is_empty:
             return max(value.commit_timestamp_ms, group.empty_since_ms)
@@ -599,7 +644,10 @@ def _is_expired(group: Group, value: OffsetValue, out: Outbox) -> bool:
 
 
 def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
-    """Delete a group's expired offsets until `out` has `limit` records. Return True if no offsets remain."""
+    """Delete a group's expired offsets, and return whether the group has no offsets left.
+
+    `limit` keeps the batch small: deletion stops when `out` has that many records. The caller must then call again.
+    """
     has_deleted_all = True
     for key in offsets.keys_of_group(group.group_id):
         if len(out.effects.records) < limit and _should_expire(group, offsets, key, out):

@@ -1,6 +1,17 @@
-"""Collects the effects of one input to a group shard, and tracks the append on which they depend.
+"""Collects what a group shard wants done after one input, because the shard itself does no I/O.
 
-An `Outbox` exists for one input. An `Append` exists until the outcome of that input's records is known.
+An *input* is a request, a timer, or the outcome of an earlier append. `GroupShard` creates an `Outbox` for each input and
+passes it, always named `out`, to the code that handles the input. That code adds records, responses and timers. The shard
+then returns them to the runtime as `Effects`. A *ticket* is a request that waits for its response.
+
+The records of one input are appended as one batch, which is committed or fails some time later. Everything that depends on
+this outcome is kept in an `Append`, which outlives the outbox. For example:
+
+    out.record(key, value)                            # append this record
+    out.on_undo(restore_previous_state)               # runs if the append fails
+    out.reply_when_committed(ticket, body, failure)   # sends body after the commit, or else failure(error)
+
+The outcome is an input of its own, so callbacks receive a new outbox and must use that one.
 """
 
 from __future__ import annotations
@@ -15,6 +26,7 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.records import OffsetKey, OffsetValue
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 
+#: Errors of an append that this coordinator may recover from, so the client should retry.
 _RETRY_LATER = frozenset(
     {
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -23,13 +35,16 @@ _RETRY_LATER = frozenset(
         ErrorCode.REQUEST_TIMED_OUT,
     }
 )
+#: Errors that mean that this broker cannot lead the partition any more, so the client should look for the new coordinator.
 _RETRY_ELSEWHERE = frozenset(
     {ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.KAFKA_STORAGE_ERROR}
 )
+#: Errors that mean that the batch exceeds a size limit, so a retry would fail in the same way.
 _TOO_LARGE = frozenset(
     {ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE, ErrorCode.INVALID_FETCH_SIZE}
 )
 
+#: Builds the error response of a particular API from an error code.
 FailureBody: TypeAlias = Callable[[ErrorCode], Body]
 OnCommitted: TypeAlias = "Callable[[Outbox], None]"
 OnFailed: TypeAlias = "Callable[[ErrorCode, Outbox], None]"
@@ -37,6 +52,8 @@ OnFailed: TypeAlias = "Callable[[ErrorCode, Outbox], None]"
 
 def response_error(error: ErrorCode) -> ErrorCode:
     """Map the error of a failed append to the error for the group's client.
+
+    The log reports the errors of Produce, which a client does not expect in the response to a group request.
 
     Source: Kafka 4.2, `GroupMetadataManager.appendGroupMetadataErrorToResponseError`.
     """
@@ -50,7 +67,10 @@ def response_error(error: ErrorCode) -> ErrorCode:
 
 
 class Committer(Enum):
-    """The sender of an offset commit, as far as the coordinator can tell."""
+    """The sender of an offset commit, as far as the coordinator can tell.
+
+    `group.losses` needs this to tell a consumer's progress from a deliberate reset of the offset.
+    """
 
     MEMBER = auto()
     """A member of the group, or a transactional producer."""
@@ -65,8 +85,13 @@ class Append:
     """Uncommitted records, with the responses and callbacks that wait for their outcome."""
 
     started_ms: int
+    """The time of the input that produced the records."""
     replies: list[tuple[Ticket, Body]]
-    """The responses after a commit. This is the runtime's own `Effects.committed`, so that later inputs can add to it."""
+    """The responses to send after the commit.
+
+    This is the same list object as the `Effects.committed` that the runtime holds. A later input can therefore add a
+    response that should wait for this append.
+    """
     undo: list[Callable[[], None]] = field(default_factory=list)
     """Functions that revert the changes that were applied before their commit, oldest first."""
     tickets: list[tuple[Ticket, FailureBody]] = field(default_factory=list)
@@ -76,9 +101,10 @@ class Append:
     transaction: int = -1
     """The producer id of the transaction in which the offsets are written, or -1."""
     committer: Committer = Committer.MEMBER
+    """The sender of these offsets."""
     on_committed: list[OnCommitted] = field(default_factory=list)
     on_failed: list[OnFailed] = field(default_factory=list)
-    """These callbacks receive the error after `response_error` has mapped it."""
+    """The callbacks for a failed append. They run after `undo`, and receive the error as `response_error` has mapped it."""
 
     def add_reply(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
         """Respond with `body` once the records are committed, or with `failure(error)` if the append fails."""
@@ -118,7 +144,7 @@ class Outbox:
         self.append.add_reply(ticket, body, failure)
 
     def record(self, key: bytes, value: bytes | None) -> None:
-        """Append one record."""
+        """Add a record to this input's batch. A `value` of None is a tombstone, which deletes the key."""
         self.effects.records.append((key, value))
 
     def in_transaction(self, producer: ProducerEpoch) -> None:
@@ -139,7 +165,11 @@ class Outbox:
         self.append.undo.append(undo)
 
     def abort(self, error: ErrorCode) -> None:
-        """Drop the records of an input that was rejected halfway, and revert its changes."""
+        """Drop the records of an input that was rejected halfway, and revert its changes.
+
+        Log messages are dropped too, because they describe changes that did not happen. Immediate responses and timers
+        stay. The caller can continue to use the outbox, usually to send the error response.
+        """
         aborted = self.append
         self.append = Append(self.now_ms, self.effects.committed)
         self.effects.records.clear()
@@ -152,20 +182,24 @@ class Outbox:
 
     def arm(self, key: TimerKey, delay_ms: int) -> None:
         """Set the timer `key` to fire in `delay_ms`."""
-        self._announce(self._timers.arm(key, self.now_ms + delay_ms))
+        self._forward_timer_update(self._timers.arm(key, self.now_ms + delay_ms))
 
     def cancel(self, key: TimerKey) -> None:
         """Cancel the timer `key`."""
-        self._announce(self._timers.cancel(key))
+        self._forward_timer_update(self._timers.cancel(key))
 
     def due(self, key: TimerKey) -> bool:
-        """Record that the timer `key` fired, and return whether it is really due."""
-        due, announcement = self._timers.fire(key, self.now_ms)
-        self._announce(announcement)
+        """Handle the firing of the timer `key`, and return whether its deadline has really passed.
+
+        Postponing a timer does not inform the runtime, so a timer may fire early. This method then sets it again for the
+        remaining time. A timer that is due is removed.
+        """
+        due, update = self._timers.fire(key, self.now_ms)
+        self._forward_timer_update(update)
         return due
 
     def finish(self) -> tuple[Effects, Append | None]:
-        """Return the effects, and the append whose outcome they wait for."""
+        """End the input. Return its effects and its `Append`, which is None if the input wrote no records."""
         effects = self.effects
         if effects.records:
             effects.token = self.append
@@ -176,6 +210,7 @@ class Outbox:
         effects.committed = []
         return effects, None
 
-    def _announce(self, announcement: tuple[TimerKey, int | None] | None) -> None:
-        if announcement is not None:
-            self.effects.timers.append(announcement)
+    def _forward_timer_update(self, update: tuple[TimerKey, int | None] | None) -> None:
+        """Pass a timer's new deadline to the runtime. `TimerTable` returns None if the runtime need not know."""
+        if update is not None:
+            self.effects.timers.append(update)

@@ -1,13 +1,18 @@
-"""Encodes and decodes `__consumer_offsets` records in Kafka's format, so that Kafka's formatters can read them.
+"""Encodes and decodes the `__consumer_offsets` records of committed offsets and classic groups.
 
-A key is an int16 record type followed by the identifying fields. A value is an int16 version followed by that version's
-fields. A tombstone deletes the key. This package's state machines write the records, and `GroupShard.replay` reads them.
+The group coordinator stores all its state in this compacted topic. The state machines of this package write the records,
+and a new coordinator rebuilds the state from them with `GroupShard.replay`. The format is Kafka's, so that Kafka's tools
+can read the topic.
+
+A key is an int16 record type followed by the fields that identify the subject. A value is an int16 version followed by that
+version's fields. A record without a value is a *tombstone*, and deletes the subject. Version 4 is *flexible* (KIP-482): its
+lengths are varints, and it ends with optional tagged fields.
 
 | key type | subject | value versions read | written, as by Kafka 4.2 |
 |---|---|---|---|
 | 0, 1 | group, topic, partition | 0-4 | 4; 1 if the client set a retention time |
 | 2 | group | 0-4 | 3 |
-| 10001 | lost records of a group, topic, partition | 0 | 0; Strandline's own, since format 7 |
+| 10001 | lost records of a group, topic, partition | 0 | 0; Strandline's own, since the cluster's format version 7 |
 
 `consumer.records` has the types of consumer groups (KIP-848). All other types are skipped.
 
@@ -24,25 +29,29 @@ from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.wire import primitives as p
 
+# The record types, with which every key begins.
 _LEGACY_OFFSET_KEY = 0
 _OFFSET_KEY = 1
 _GROUP_KEY = 2
 _LOSS_KEY = 10_001
+#: The version in which group records are written.
 _GROUP_VALUE_VERSION = 3
 _FIRST_FLEXIBLE_VERSION = 4
+#: The tagged field of an offset value that has the topic id.
 _TOPIC_ID_TAG = 0
+#: The end of a flexible value without tagged fields: a count of zero.
 _NO_TAGS = b"\x00"
-#: One tagged field follows. It has `_TOPIC_ID_TAG` and 16 bytes.
+#: What precedes a topic id: the count of tagged fields (1), the tag (`_TOPIC_ID_TAG`) and the field's size (16).
 _TOPIC_ID_PREFIX = b"\x01\x00\x10"
-#: The size of a member of version 0 whose strings and bytes are all empty.
+#: The size of the smallest possible member. The decoder rejects a member count that the remaining bytes cannot hold.
 _MIN_MEMBER_BYTES = 18
 #: The longest string of these records, in bytes of UTF-8.
 MAX_STRING_BYTES = 0x7FFF
 
-_OFFSET_V3_HEAD = struct.Struct(">hqi")
-_OFFSET_V1_HEAD = struct.Struct(">hq")
-_LOSS_VALUE = struct.Struct(">h16sqq")
-_SKIPPED_FIELDS = struct.Struct(">qqq")
+_OFFSET_V3_HEAD = struct.Struct(">hqi")  # version, offset, leader epoch; version 4 begins in the same way
+_OFFSET_V1_HEAD = struct.Struct(">hq")  # version, offset
+_LOSS_VALUE = struct.Struct(">h16sqq")  # version, topic id, lost, settled_until
+_SKIPPED_FIELDS = struct.Struct(">qqq")  # the fields of `Skipped`, which may follow `_LOSS_VALUE`
 _TWO_INT64 = struct.Struct(">qq")
 _TWO_INT32 = struct.Struct(">ii")
 
@@ -62,24 +71,32 @@ class GroupKey(NamedTuple):
 
 
 class OffsetValue(NamedTuple):
-    """A committed offset. `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit before 5)."""
+    """A committed offset."""
 
     offset: int
+    """The next offset that the group will read."""
     leader_epoch: int
+    """The leader epoch of the last record that the group read, or -1 if it is unknown."""
     metadata: str
+    """Any text that the client stores with the offset."""
     commit_timestamp_ms: int
     expire_timestamp_ms: int = -1
+    """When the offset expires, if the client chose its own retention (OffsetCommit before version 5). Otherwise -1."""
     topic_id: UUID = ZERO_UUID
+    """Tells the topic from an earlier or later one of the same name. `ZERO_UUID` if the record has no id."""
 
 
 class LossKey(NamedTuple):
-    """The key of a loss record, which belongs to a committed offset."""
+    """The key of a loss record, which counts what a group never read in one partition. See `LossValue`."""
 
     offset_key: OffsetKey
 
 
 class Skipped(NamedTuple):
-    """Records that existed when a group's consumers jumped over them (`group.losses`). The default is none."""
+    """Records that still existed when a group's consumers jumped over them, as after `auto.offset.reset=latest`.
+
+    One value sums up all jumps of the group in a partition, and `Skipped()` means none. `group.losses` has the rules.
+    """
 
     records: int = 0
     start: int = 0
@@ -89,36 +106,48 @@ class Skipped(NamedTuple):
 
 
 class LossValue(NamedTuple):
-    """The number of offsets that were deleted before a group read them (`group.losses`)."""
+    """What a group never read in one partition. `group.losses` computes it."""
 
     topic_id: UUID
     lost: int
+    """The number of offsets that were deleted before the group read them."""
     settled_until: int
-    """Offsets below this add nothing. They are counted, have no records, or were deleted before the group began there."""
+    """The offset below which a deletion adds nothing to `lost`.
+
+    Those offsets are counted already, have no readable records, or were deleted before the group was placed there.
+    """
     skipped: Skipped = Skipped()
 
 
 class MemberValue(NamedTuple):
-    """One member of a group; `rebalance_timeout_ms` is -1 in records of version 0."""
+    """One member in the record of a classic group."""
 
     member_id: str
     group_instance_id: str | None
+    """None unless the member is static (KIP-345)."""
     client_id: str
     client_host: str
     rebalance_timeout_ms: int
+    """-1 in records of version 0, which lack this field."""
     session_timeout_ms: int
     subscription: bytes
+    """The member's JoinGroup metadata for the protocol that the group selected."""
     assignment: bytes
+    """What the group's leader assigned to the member, in the clients' own encoding."""
 
 
 class GroupValue(NamedTuple):
-    """A group after a completed rebalance. A timestamp of -1 means unknown (versions 0 and 1)."""
+    """A classic group after a completed rebalance."""
 
     protocol_type: str
+    """The kind of members, such as "consumer". Empty if the group never had members."""
     generation: int
     protocol: str | None
+    """The selected assignment protocol, such as "range". None if the group is empty."""
     leader: str | None
+    """The id of the member that computes assignments. None if the group is empty."""
     current_state_timestamp_ms: int
+    """When the group entered its state. -1 in records of versions 0 and 1, which lack this field."""
     members: tuple[MemberValue, ...]
 
 
@@ -130,7 +159,11 @@ def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
 
 
 def encode_offset_value(value: OffsetValue) -> bytes:
-    """Encode an OffsetCommitValue, version 4, or 1 if it has an expiry time."""
+    """Encode an OffsetCommitValue, normally in version 4.
+
+    Only version 1 has a field for an expiry time, so an offset with its own expiry time is written in that version. It then
+    loses its leader epoch and its topic id.
+    """
     if value.expire_timestamp_ms != -1:
         head = _OFFSET_V1_HEAD.pack(1, value.offset)
         return (
@@ -152,7 +185,10 @@ def encode_loss_key(key: OffsetKey) -> bytes:
 
 
 def encode_loss_value(value: LossValue) -> bytes:
-    """Encode the value of a loss record. Skipped records exist only from format 8 on."""
+    """Encode the value of a loss record.
+
+    The fields for skipped records are appended only if there are any, which happens from format version 8 on.
+    """
     data = _LOSS_VALUE.pack(0, value.topic_id.bytes, value.lost, value.settled_until)
     if value.skipped.records:
         data += _SKIPPED_FIELDS.pack(*value.skipped)
@@ -181,15 +217,15 @@ def encode_group_value(value: GroupValue) -> bytes:
         p.INT16.pack(_GROUP_VALUE_VERSION),
         encode_string(value.protocol_type),
         p.INT32.pack(value.generation),
-        _nullable_string(value.protocol),
-        _nullable_string(value.leader),
+        _encode_nullable_string(value.protocol),
+        _encode_nullable_string(value.leader),
         p.INT64.pack(value.current_state_timestamp_ms),
         p.INT32.pack(len(value.members)),
     ]
     for member in value.members:
         parts += (
             encode_string(member.member_id),
-            _nullable_string(member.group_instance_id),
+            _encode_nullable_string(member.group_instance_id),
             encode_string(member.client_id),
             encode_string(member.client_host),
             _TWO_INT32.pack(member.rebalance_timeout_ms, member.session_timeout_ms),
@@ -206,7 +242,7 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | LossKey | None:
     try:
         (kind,) = p.INT16.unpack_from(key)
         if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY, _LOSS_KEY):
-            group_id, pos = p.read_string(key, 2)
+            group_id, pos = p.read_string(key, 2)  # after the int16 record type
             topic, pos = p.read_string(key, pos)
             (partition,) = p.INT32.unpack_from(key, pos)
             offset_key = OffsetKey(group_id, topic, partition)
@@ -221,9 +257,9 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | LossKey | None:
 def decode_offset_value(data: bytes) -> OffsetValue:
     """Decode an OffsetCommitValue of versions 0-4. Raises DecodeError (a ValueError)."""
     try:
-        version = _version(data)
+        version = _read_version(data)
         (offset,) = p.INT64.unpack_from(data, 2)
-        pos = 10
+        pos = 10  # after the int16 version and the int64 offset
         leader_epoch = expire_timestamp_ms = -1
         if version >= 3:
             (leader_epoch,) = p.INT32.unpack_from(data, pos)
@@ -249,7 +285,7 @@ def decode_offset_value(data: bytes) -> OffsetValue:
 def decode_group_value(data: bytes) -> GroupValue:
     """Decode a GroupMetadataValue of versions 0-4. Raises DecodeError (a ValueError)."""
     try:
-        version = _version(data)
+        version = _read_version(data)
         flexible = version >= _FIRST_FLEXIBLE_VERSION
         read_string = p.read_compact_string if flexible else p.read_string
         read_nullable = p.read_compact_nullable_string if flexible else p.read_nullable_string
@@ -275,6 +311,7 @@ def decode_group_value(data: bytes) -> GroupValue:
 
 
 def _decode_member(data: bytes, pos: int, version: int) -> tuple[MemberValue, int]:
+    """Decode the member at `pos`, and return it with the position after it."""
     flexible = version >= _FIRST_FLEXIBLE_VERSION
     read_string = p.read_compact_string if flexible else p.read_string
     read_nullable = p.read_compact_nullable_string if flexible else p.read_nullable_string
@@ -307,13 +344,14 @@ def _decode_member(data: bytes, pos: int, version: int) -> tuple[MemberValue, in
 
 
 def _read_bytes(data: bytes, pos: int, *, flexible: bool) -> tuple[bytes, int]:
+    """Read a byte string that must not be null, and return it with the position after it."""
     length, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 1)
     if length < 0:
         raise DecodeError("null where bytes must be")
     return bytes(data[pos : pos + length]), pos + length
 
 
-def _version(data: bytes) -> int:
+def _read_version(data: bytes) -> int:
     (version,) = p.INT16.unpack_from(data)
     if not 0 <= version <= 4:
         raise DecodeError(f"value of unknown version {version} in the offsets topic")
@@ -329,5 +367,5 @@ def encode_string(value: str) -> bytes:
     return p.INT16.pack(len(data)) + data
 
 
-def _nullable_string(value: str | None) -> bytes:
+def _encode_nullable_string(value: str | None) -> bytes:
     return b"\xff\xff" if value is None else encode_string(value)

@@ -1,7 +1,23 @@
-"""The groups of one shard by id, including those whose creation or deletion is not committed yet.
+"""Keeps the groups of one shard by id, including those whose creation or deletion is not committed yet.
 
-An id names one group of one type at a time. Writers see a group from its creation until its deletion is decided. Readers
-see it until its tombstone is committed, and a classic group only from its first committed record.
+A group is created or deleted in memory at once, but the record that says so is committed later and may fail. The registry
+therefore offers two views:
+
+- *Writers* are requests that change a group, such as JoinGroup. Their records follow the pending ones in the log, so they
+  see every change at once (`GroupRegistry.get`).
+- *Readers* are ListGroups and the describe APIs, which should not report a change that may yet fail
+  (`GroupRegistry.get_readable`).
+
+| moment | writers see the group | readers see the group |
+|---|---|---|
+| created, but no record is committed yet | yes | only a consumer group or share group |
+| a record is committed | yes | yes |
+| deleted, but the tombstone is not committed yet | no | yes |
+| the tombstone is committed | no | no |
+
+An id names one group of one type at a time, but it can be reused while the deletion of its previous group is pending. If
+that deletion fails, the old group cannot simply return. It becomes the *predecessor* of the new group, and returns only if
+the new group's creation fails as well.
 """
 
 from __future__ import annotations
@@ -25,12 +41,13 @@ Group: TypeAlias = ClassicGroup | ConsumerGroup | ShareGroup
 
 
 class GroupRegistry:
-    """Groups of one shard."""
+    """The classic groups, consumer groups and share groups of one shard, which share one namespace of ids."""
 
     __slots__ = ("_deleting", "_groups", "cluster")
 
     def __init__(self, cluster: ClusterMetadata) -> None:
         self.cluster = cluster
+        # The groups that writers see.
         self._groups: dict[str, Group] = {}
         # Groups whose tombstone is not committed yet, oldest first. An id may be deleted and reused several times.
         self._deleting: dict[str, list[Group]] = {}
@@ -76,10 +93,16 @@ class GroupRegistry:
                 yield group
 
     def record_offset_commit(self, group_id: str) -> None:
-        """Record that an offset was committed, which makes its group visible to readers."""
+        """Note that an offset record of this group is committed, which makes the group visible to readers.
+
+        Clients may commit offsets without ever joining, and such a group has no record of its own. If the id is unknown, as
+        during a replay, this method therefore creates an empty classic group.
+        """
         deleting = self._deleting.get(group_id)
         if deleting:
-            deleting[0].readable = True  # any pending tombstone was written after this offset
+            # Records are committed in order, so this offset precedes all pending tombstones. It therefore belongs to the
+            # oldest of the deleted groups.
+            deleting[0].readable = True
         elif group_id in self._groups:
             self._groups[group_id].readable = True
         else:
@@ -101,7 +124,11 @@ class GroupRegistry:
         return group
 
     def create_simple(self, group_id: str, out: Outbox) -> ClassicGroup:
-        """Create a group without a group record, for the offsets that this input appends."""
+        """Create the group for a client that commits offsets without joining.
+
+        The group gets no record of its own. It exists through the offsets that this input appends, and is dropped if they
+        are not written.
+        """
         group = self.create(group_id, out.now_ms)
         out.when_failed(lambda error, out: self.not_created(group, error, out))
         return group
@@ -112,7 +139,10 @@ class GroupRegistry:
             self.replace(ShareGroup(group_id, self.cluster), out)
 
     def replace(self, group: Group, out: Outbox) -> None:
-        """Add a group in place of any other with its id, whose tombstones are appended. The caller writes the new group."""
+        """Add a group, and append the tombstones of any other group that has its id.
+
+        The caller appends the records of the new group to the same batch. If that batch fails, the other group returns.
+        """
         previous = swap(self._groups, group.group_id, group)
         if previous is not None:
             previous.write_tombstones(out)
@@ -123,7 +153,11 @@ class GroupRegistry:
         out.on_undo(undo)
 
     def not_created(self, group: ClassicGroup, error: ErrorCode, out: Outbox) -> None:
-        """Drop a group whose first record was not written, unless it has written another one since."""
+        """Drop a new classic group because its first record was not written, and bring back its predecessor.
+
+        Members that have joined meanwhile get `error`. Nothing happens if the group was replaced, or if it has another
+        record: a committed one makes it `readable`, and a generation above 0 means that a rebalance has completed.
+        """
         if self._groups.get(group.group_id) is not group or group.readable or group.generation:
             return
         for member in list(group.members.values()):
@@ -152,12 +186,14 @@ class GroupRegistry:
         self._deleting.setdefault(group_id, []).append(group)
 
         def end_deletion(out: Outbox) -> None:
+            """Forget the pending deletion, because its outcome is known."""
             deleting = self._deleting[group_id]
             deleting.remove(group)
             if not deleting:
                 del self._deleting[group_id]
 
         def restore(error: ErrorCode, out: Outbox) -> None:
+            """Bring back the group that the log still has, because the tombstone was not written."""
             end_deletion(out)
             # A group that is still not readable was never written, so the log has its predecessor.
             survivor = group if group.readable else group.predecessor
@@ -175,27 +211,34 @@ class GroupRegistry:
     # -- replaying -----------------------------------------------------------------------------------------------
 
     def replay_modern(
-        self, kind: type[ConsumerGroup | ShareGroup], key: Key, value: Any, timestamp_ms: int
+        self, group_class: type[ConsumerGroup | ShareGroup], key: Key, value: Any, timestamp_ms: int
     ) -> None:
-        """Apply a record of a consumer group or share group from the log.
+        """Apply a record of a consumer group or share group from the log. A `value` of None is a tombstone.
 
-        Compaction may have removed the tombstone between two groups with the same id. A value therefore replaces a group
-        of another type, and a tombstone does not affect such a group.
+        An id may have been used by groups of different types, and compaction may have removed the tombstones between them.
+        A value therefore replaces a group of another type, because it is newer. A tombstone does not affect such a group,
+        because it was written for the earlier one.
         """
         group = self._groups.get(key.group_id)
-        if not isinstance(group, kind):
+        if not isinstance(group, group_class):
             if value is None:
                 return
-            group = self._groups[key.group_id] = kind(key.group_id, self.cluster)
+            group = self._groups[key.group_id] = group_class(key.group_id, self.cluster)
+        # A group consists of many records. The tombstone of its epoch is written last, and ends the group.
         if key.part is Part.EPOCH and value is None:
             del self._groups[key.group_id]
             return
         group.apply(key.part, key.name, value)
         if key.part is Part.EPOCH and isinstance(group, ConsumerGroup):
+            # No record says when the group became empty, but every removal of a member writes the epoch.
             group.empty_since_ms = timestamp_ms
 
     def replay(self, group_id: str, value: GroupValue | None) -> None:
-        """Apply a classic group's record from the log, by the rules of `replay_modern`."""
+        """Apply a classic group's record from the log. A `value` of None is a tombstone.
+
+        The record has the whole group, so it replaces any group with this id. A tombstone deletes only a classic group, for
+        the reason that `replay_modern` gives.
+        """
         if value is None:
             if isinstance(self._groups.get(group_id), ClassicGroup):
                 del self._groups[group_id]

@@ -1,10 +1,24 @@
-"""The state machine of one `__consumer_offsets` partition, with every group and offset that hashes to it.
+"""The state machine for all groups and committed offsets that hash to one partition of `__consumer_offsets`.
 
-This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
-returns an `Effects`.
+The broker that leads such a partition coordinates its groups, and keeps one `GroupShard` for it. The shard finds the group
+that a request names, and passes the request to the module for that type of group: `classic`, `consumer` (KIP-848) or
+`share` (KIP-932). Requests about offsets go to `offsets`.
 
-Consumer groups and share groups apply their records before the commit. Their responses therefore wait for the shard's
-newest pending append, even if the request writes nothing, so that no member acts on a state that a failover could lose.
+The shard uses no clock and no I/O, so tests can run it deterministically. Its life has these steps:
+
+1. The runtime calls `GroupShard.replay` for every record of the partition, and then `GroupShard.loaded`.
+2. It feeds the shard *inputs*: requests and timers, each with the current time. A request comes with a *ticket*, through
+   which it gets its response. Each input returns `Effects`, which list the records to append, the responses to send and the
+   timers to set.
+3. It reports the outcome of each append with `GroupShard.append_committed` or `GroupShard.append_failed`.
+4. It calls `GroupShard.unload` when the broker loses the partition.
+
+A request is *parked* if the shard keeps its ticket and responds during a later input, as when a JoinGroup waits for the
+other members.
+
+Consumer groups and share groups change their state as soon as they append a record, before the record is committed. A
+failover could lose that state, so no member may learn of it yet. Their responses therefore wait for the shard's newest
+pending append, even if the request itself writes nothing.
 """
 
 from __future__ import annotations
@@ -60,10 +74,12 @@ from strandline_broker.group.share.lifecycle import NamedPartition
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 from strandline_tiered.formats.offsets_snapshot import Groups
 
-#: Keys of the shard's own timers. The key of a group's timer has the group id as its second element.
+#: The timer of the *sweep*, which periodically visits all groups to delete expired offsets and unused groups.
 EXPIRY: TimerKey = ("expiry",)
+#: The timer that continues to remove the offsets of deleted topics.
 DELETED_TOPICS: TimerKey = ("deleted-topics",)
-#: Housekeeping runs in slices, so that batches stay small and no input blocks the event loop for long.
+#: Both jobs run in *slices*: one input writes about this many records and visits at most this many groups, and then sets
+#: its timer to fire again at once. That keeps batches small and lets requests run in between.
 _SLICE_RECORDS = 500
 _SLICE_GROUPS = 200
 #: Limit on the responses that wait for one append. It is reached only if clients keep retrying while nothing commits.
@@ -86,17 +102,19 @@ class GroupShard:
         self._rng = rng
         self._groups = GroupRegistry(cluster or ClusterMetadata())
         self._offsets = OffsetStore()
+        # Keeps `offset_changes` from dropping to 0 when `unload` replaces the offset store.
         self._offset_changes_before_unload = 0
         self._timers = TimerTable()
         # The appends whose outcome is not known yet, oldest first.
-        self._appends: dict[Append, None] = {}
+        self._pending_appends: dict[Append, None] = {}
         # The ids of the groups that the running expiry sweep has not examined yet.
         self._to_sweep: deque[str] = deque()
         # The offsets of deleted topics that still need a tombstone.
-        self._to_remove: deque[OffsetKey] = deque()
-        self._deleted = DeletedTopics()
+        self._keys_of_deleted_topics: deque[OffsetKey] = deque()
+        # The argument of the latest `topics_deleted` call. OffsetFetch hides the offsets of these topics.
+        self._deleted_topics = DeletedTopics()
         # When the shard last proved, or began to prove, that it can commit. See `_confirm_leadership`.
-        self._confirmed_ms = 0
+        self._leadership_confirmed_ms = 0
 
     # -- loading -------------------------------------------------------------------------------------------------
 
@@ -104,6 +122,9 @@ class GroupShard:
         self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
     ) -> None:
         """Apply the next record from the log, skipping unknown record types.
+
+        A `value` of None is a tombstone. `offset` and `timestamp_ms` are those of the record itself, and `producer_id` is
+        -1 unless the record belongs to a transaction.
 
         Raises ValueError, leaving the shard unchanged, if a record of a known type is malformed.
         """
@@ -137,27 +158,32 @@ class GroupShard:
         self._offsets.end_transaction(producer_id, committed=committed)
 
     def missing_offset_records(self, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records for a snapshot's offsets that this log lacks, to be appended and replayed.
+        """Yield the records that restore the offsets of a snapshot from the bucket, as far as this shard lacks them.
 
-        Raises EncodeError.
+        The shard is not changed. The caller appends the records and replays them. Raises EncodeError.
         """
         return offsets.missing_records(self._offsets, groups)
 
     def missing_share_records(
         self, groups: Mapping[str, Iterable[NamedPartition]]
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records of an empty share group for each group that the shard lacks, to be appended and replayed.
+        """Yield the records that restore share groups which this shard lacks, as groups without members.
 
-        `groups` has the partitions whose share state is restored from the bucket. Raises EncodeError.
+        `groups` has, by group id, the partitions whose share state is restored from the bucket. The shard is not changed.
+        The caller appends the records and replays them. Raises EncodeError.
         """
         for group_id, partitions in groups.items():
             if not self.has_group(group_id):
                 yield from lifecycle.restored_records(ShareGroup(group_id, self._groups.cluster), partitions)
 
     def loaded(self, now_ms: int) -> Effects:
-        """Finish loading: restart member sessions, rebalance oversized groups and schedule the expiry sweep."""
+        """Start the timers after the last record has been replayed.
+
+        Deadlines are not stored, so every member gets a full session timeout to find this coordinator. A classic group that
+        exceeds the current size limit is rebalanced, which sheds its surplus members.
+        """
         out = self._outbox(now_ms)
-        self._confirmed_ms = now_ms
+        self._leadership_confirmed_ms = now_ms
         for group in self._groups.all():
             if isinstance(group, ConsumerGroup):
                 membership.start_timers(group, group.members, out)
@@ -175,11 +201,12 @@ class GroupShard:
         return self._finish(out)
 
     def unload(self) -> list[Ticket]:
-        """Drop all state after leadership is lost, and return the pending tickets, which get NOT_COORDINATOR.
+        """Drop all state because the broker has lost the partition, and return the requests that still need a response.
 
-        These include the tickets that wait for pending appends, whose tokens are ignored from now on.
+        These are the parked requests and those that wait for an append. The caller rejects them with NOT_COORDINATOR. If
+        the outcome of such an append is reported later, the shard ignores it.
         """
-        tickets = [ticket for append in self._appends for ticket, _ in append.tickets]
+        tickets = [ticket for append in self._pending_appends for ticket, _ in append.tickets]
         for group in self._groups.all():
             if not isinstance(group, ClassicGroup):
                 continue  # only classic groups park requests
@@ -190,9 +217,9 @@ class GroupShard:
         self._offset_changes_before_unload = self.offset_changes
         self._offsets = OffsetStore()
         self._timers.clear()
-        self._appends.clear()
+        self._pending_appends.clear()
         self._to_sweep.clear()
-        self._to_remove.clear()
+        self._keys_of_deleted_topics.clear()
         return tickets
 
     # -- requests of members -------------------------------------------------------------------------------------
@@ -210,6 +237,10 @@ class GroupShard:
     def _serve_heartbeat(
         self, ticket: Ticket, group_id: str, handle: Callable[[Outbox], Body], now_ms: int
     ) -> Effects:
+        """Run `handle` for a heartbeat of a consumer group or share group, and respond once its result is durable.
+
+        If `handle` raises KafkaError, its changes are undone and the error is sent at once.
+        """
         out = self._outbox(now_ms)
         try:
             body = handle(out)
@@ -229,26 +260,29 @@ class GroupShard:
     def _confirm_leadership(self, group_id: str, out: Outbox) -> bool:
         """Append a record that changes nothing if the shard has not written for a while. Return whether it did.
 
-        A coordinator that is cut off from the cluster store does not learn that it has a successor. Its followers fetch
-        from the successor, so this record never commits. Heartbeats therefore time out, and the members discover the new
-        coordinator before their sessions expire on it.
+        A coordinator that is cut off from the cluster store does not learn that another broker has replaced it. Without a
+        write, it would keep answering heartbeats while the members' sessions expire on the new coordinator. But its
+        followers now fetch from the new coordinator, so this record never commits. The heartbeats that wait for the record
+        time out, and the members look for the new coordinator in time.
         """
         group = self._groups.get(group_id)
-        if out.effects.records or self._appends or not isinstance(group, ModernGroup):
+        # Any other append serves the same purpose, because the heartbeat will wait for it.
+        if out.effects.records or self._pending_appends or not isinstance(group, ModernGroup):
             return False
         interval_ms = group.session_timeout_ms(self.config) // _CONFIRMATIONS_PER_SESSION
-        if abs(out.now_ms - self._confirmed_ms) < interval_ms:
+        # The absolute value keeps a clock that was set back from suspending the confirmations.
+        if abs(out.now_ms - self._leadership_confirmed_ms) < interval_ms:
             return False
-        self._confirmed_ms = out.now_ms
+        self._leadership_confirmed_ms = out.now_ms
         group.rewrite_epoch(out)
         return True
 
     def _reply_when_durable(self, ticket: Ticket, body: Body, failure: FailureBody, out: Outbox) -> None:
         """Respond once the records of this input and of all earlier inputs are committed."""
         append = out.append
-        if not out.effects.records and self._appends:
+        if not out.effects.records and self._pending_appends:
             # Appends are committed in order, so it is enough to wait for the newest one.
-            append = next(reversed(self._appends))
+            append = next(reversed(self._pending_appends))
         if len(append.tickets) < _MAX_WAITING_REPLIES:
             append.add_reply(ticket, body, failure)
         else:
@@ -257,7 +291,11 @@ class GroupShard:
     def _serve_classic_member(
         self, ticket: Ticket, handle: Callable[[], Body], failure: FailureBody, out: Outbox
     ) -> None:
-        """Run one of the functions of `classic_members`, and respond with its result or error."""
+        """Handle a request of the classic protocol in a consumer group, as happens while a group migrates.
+
+        `handle` is a function of `classic_members`. Its response is sent once it is durable. If it raises KafkaError, its
+        changes are undone, and `failure` builds the error response.
+        """
         try:
             self._reply_when_durable(ticket, handle(), failure, out)
         except KafkaError as error:
@@ -271,8 +309,10 @@ class GroupShard:
             request, self.config.min_session_timeout_ms, self.config.max_session_timeout_ms
         )
         group = self._groups.get(request.group_id)
-        is_new = group is None or (isinstance(group, ConsumerGroup) and group.is_empty)
-        if error is ErrorCode.NONE and is_new and request.member_id:
+        # An empty consumer group is replaced by a classic group, which keeps its offsets. A new group has no members, so it
+        # cannot know any member id.
+        needs_new_group = group is None or (isinstance(group, ConsumerGroup) and group.is_empty)
+        if error is ErrorCode.NONE and needs_new_group and request.member_id:
             error = ErrorCode.UNKNOWN_MEMBER_ID
 
         def failure(error: ErrorCode, member_id: str = request.member_id) -> Body:
@@ -284,7 +324,7 @@ class GroupShard:
         if isinstance(group, ShareGroup):
             out.reply(ticket, failure(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, requests.UNKNOWN_MEMBER_ID))
             return self._finish(out)
-        if is_new:
+        if needs_new_group:
             if group is not None:
                 self._groups.delete(group, out)
             group = self._groups.create_with_record(request.group_id, out)
@@ -368,6 +408,7 @@ class GroupShard:
         return self._commit(ticket, request, error, out)
 
     def _commit(self, ticket: Ticket, request: CommitRequest, error: ErrorCode, out: Outbox) -> Effects:
+        """Write the offsets of a commit, or reject it with `error`, the result of the caller's membership check."""
         group = self._groups.get(request.group_id)
         if len(request.group_id.encode()) > MAX_STRING_BYTES:
             error = ErrorCode.INVALID_GROUP_ID
@@ -380,7 +421,7 @@ class GroupShard:
         return self._finish(out)
 
     def fetch_offsets(self, request: FetchOffsetsRequest) -> Body:
-        """Return committed offsets as `{"group_id", "topics", "error_code"}` (v8+ shape, with topic names and ids).
+        """Return one group's entry in OffsetFetch, in the layout of version 8 and later, with topic names and ids.
 
         With `require_stable`, partitions with pending offsets get UNSTABLE_OFFSET_COMMIT, which clients retry.
         """
@@ -389,7 +430,7 @@ class GroupShard:
             error = group.check_fetch(request.member_id, request.member_epoch)
             if error is not ErrorCode.NONE:
                 return {"group_id": request.group_id, "error_code": error, "topics": []}
-        return offsets.fetch(self._offsets, request, self._deleted)
+        return offsets.fetch(self._offsets, request, self._deleted_topics)
 
     def delete_offsets(self, ticket: Ticket, request: DeleteOffsetsRequest, now_ms: int) -> Effects:
         """Handle OffsetDelete. The response waits until the tombstones are committed."""
@@ -435,7 +476,12 @@ class GroupShard:
     def run_step(
         self, ticket: Ticket, step: Callable[[GroupRegistry, Outbox], object], now_ms: int
     ) -> Effects:
-        """Run a step of `share.lifecycle`. The ticket gets `{"error_code", "result"}` once its records are committed."""
+        """Run `step`, a function of `share.lifecycle` that records progress in creating or deleting a group's share state.
+
+        The share coordinators keep that state, so the caller alternates between requests to them and steps on this shard.
+        Once the step's records are committed, the ticket gets a body whose "result" is the step's return value. If the step
+        raises KafkaError, its changes are undone and the body has "error_code" and "error_message".
+        """
         out = self._outbox(now_ms)
         try:
             body = {"error_code": ErrorCode.NONE, "result": step(self._groups, out)}
@@ -445,7 +491,7 @@ class GroupShard:
             out.reply(ticket, {"error_code": error.code, "error_message": error.message})
         return self._finish(out)
 
-    # -- sizes ---------------------------------------------------------------------------------------------------
+    # -- sizes and membership, for the coordinator's limits and metrics ------------------------------------------
 
     @property
     def group_count(self) -> int:
@@ -463,7 +509,10 @@ class GroupShard:
         return self._offsets.text
 
     def count_members(self) -> tuple[int, int]:
-        """Return the number of members, including pending ones, and the size of their metadata and the group ids."""
+        """Return (members, bytes): the number of members, and the approximate size of their metadata and the group ids.
+
+        Clients that have received a member id but have not joined with it yet count as members.
+        """
         count = size = 0
         for group in self._groups.all():
             members, member_bytes = group.count_members()
@@ -494,7 +543,10 @@ class GroupShard:
         return None if group is None else group.member_bytes(member_id)
 
     def growth_by(self, request: CommitRequest) -> tuple[int, int]:
-        """Return how many offsets and how many characters of metadata a commit would add."""
+        """Return how many offsets and how many characters of metadata a commit would add.
+
+        An offset that replaces another adds only the difference in metadata, so the second number may be negative.
+        """
         added_offsets = added_characters = 0
         for topic in request.topics:
             for commit in topic.partitions:
@@ -511,11 +563,17 @@ class GroupShard:
 
     @property
     def offset_changes(self) -> int:
-        """How often committed offsets have changed, loading included. Unloading is not a change."""
+        """A counter that rises with every change of a committed offset, including those that are replayed.
+
+        The writer of snapshots compares it with an earlier value to see whether a new snapshot is needed.
+        """
         return self._offset_changes_before_unload + self._offsets.committed.changes
 
     def cut_offsets(self, reader: str = "") -> Cut:
-        """Return a point-in-time view of the committed offsets, which invalidates the reader's earlier cut."""
+        """Return a view of the committed offsets as they are now, from which a snapshot can be written gradually.
+
+        `reader` names the caller. Each name has one valid view at a time, so this call invalidates its earlier one.
+        """
         return self._offsets.committed.cut(reader)
 
     def groups_with_offsets(self) -> list[str]:
@@ -601,9 +659,10 @@ class GroupShard:
     def append_committed(self, token: object, now_ms: int) -> Effects:
         """Apply the committed records of the `Effects` with this token. Call this in append order."""
         out = self._outbox(now_ms)
-        if isinstance(token, Append) and token in self._appends:
-            del self._appends[token]
-            self._confirmed_ms = token.started_ms
+        # The token is the `Append` that `_finish` registered. It is unknown if the shard was unloaded since.
+        if isinstance(token, Append) and token in self._pending_appends:
+            del self._pending_appends[token]
+            self._leadership_confirmed_ms = token.started_ms
             self._offsets.committed_changes(token.offsets, token.transaction, token.committer)
             for key, (_, value) in token.offsets:
                 if value is not None:
@@ -618,10 +677,11 @@ class GroupShard:
         Raises RuntimeError if later appends may depend on them. The runtime then loads the shard again.
         """
         out = self._outbox(now_ms)
-        if isinstance(token, Append) and token in self._appends:
-            if token.undo and token is not next(reversed(self._appends)):
+        if isinstance(token, Append) and token in self._pending_appends:
+            # Undoing restores earlier values, which is correct only if no later input has built on the change.
+            if token.undo and token is not next(reversed(self._pending_appends)):
                 raise RuntimeError("a change of a group failed after later records were appended")
-            del self._appends[token]
+            del self._pending_appends[token]
             self._offsets.failed_changes(token.offsets)
             error = response_error(error)
             for ticket, failure in token.tickets:
@@ -639,7 +699,7 @@ class GroupShard:
         if key == EXPIRY:
             self._sweep(out)
         elif key == DELETED_TOPICS:
-            self._remove_offsets(out)
+            self._remove_offsets_of_deleted_topics(out)
         else:
             self._on_group_timer(key, out)
         return self._finish(out)
@@ -668,18 +728,23 @@ class GroupShard:
     def topics_deleted(
         self, deleted: DeletedTopics, now_ms: int, topics: Collection[str] | None = None
     ) -> Effects:
-        """Hide the offsets of deleted topics immediately, and remove them in slices.
+        """Hide the offsets of deleted topics immediately, and start to write their tombstones.
 
-        `topics` restricts the search to the names that changed. None searches all topics.
+        `deleted` replaces the argument of the previous call, so it must describe all deleted topics. `topics` names those
+        whose offsets need to be searched for now. None searches the offsets of all topics.
         """
         out = self._outbox(now_ms)
-        self._deleted = deleted
-        self._to_remove.extend(self._offsets.keys_of_deleted(deleted, topics))
-        self._remove_offsets(out)
+        self._deleted_topics = deleted
+        self._keys_of_deleted_topics.extend(self._offsets.keys_of_deleted(deleted, topics))
+        self._remove_offsets_of_deleted_topics(out)
         return self._finish(out)
 
     def _sweep(self, out: Outbox) -> None:
-        """Expire the offsets of the next slice of groups, and delete the groups that have neither members nor offsets."""
+        """Expire the offsets of the next slice of groups, and delete the groups that have neither members nor offsets.
+
+        A sweep begins with the ids of all groups in `_to_sweep`, and ends when that queue is empty. Share groups never
+        expire, so they only forget the topics that were purged.
+        """
         if not self._to_sweep:
             self._to_sweep.extend(self._groups.ids())
         for _ in range(min(_SLICE_GROUPS, len(self._to_sweep))):
@@ -695,7 +760,8 @@ class GroupShard:
             if has_no_offsets and group.is_empty:
                 self._groups.delete(group, out)
             elif len(out.effects.records) >= _SLICE_RECORDS:
-                self._to_sweep.appendleft(group.group_id)  # it may have more than fits into one batch
+                # The batch is full, and the group may have more expired offsets. The next slice starts with it again.
+                self._to_sweep.appendleft(group.group_id)
                 out.when_failed(partial(self._skip_in_sweep, group.group_id))
         self._arm_sweep(out)
 
@@ -706,16 +772,17 @@ class GroupShard:
             self._arm_sweep(out)
 
     def _arm_sweep(self, out: Outbox) -> None:
+        """Schedule the next slice at once, or the next sweep after the check interval if this sweep is finished."""
         out.arm(EXPIRY, 0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
 
-    def _remove_offsets(self, out: Outbox) -> None:
+    def _remove_offsets_of_deleted_topics(self, out: Outbox) -> None:
         """Write the next slice of tombstones for the offsets of deleted topics."""
-        while self._to_remove and len(out.effects.records) < _SLICE_RECORDS:
-            key = self._to_remove.popleft()
+        while self._keys_of_deleted_topics and len(out.effects.records) < _SLICE_RECORDS:
+            key = self._keys_of_deleted_topics.popleft()
             # A client may since have committed for a new topic with the same name.
-            if self._offsets.belongs_to_deleted_topic(key, self._deleted):
+            if self._offsets.belongs_to_deleted_topic(key, self._deleted_topics):
                 self._offsets.write(key, None, out)
-        if self._to_remove:
+        if self._keys_of_deleted_topics:
             out.arm(DELETED_TOPICS, 0)
 
     # -- outboxes ------------------------------------------------------------------------------------------------
@@ -724,7 +791,8 @@ class GroupShard:
         return Outbox(self.config, self._timers, now_ms)
 
     def _finish(self, out: Outbox) -> Effects:
+        """End an input: return its effects, and remember its append until the runtime reports the outcome."""
         effects, append = out.finish()
         if append is not None:
-            self._appends[append] = None
+            self._pending_appends[append] = None
         return effects

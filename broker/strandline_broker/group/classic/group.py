@@ -1,7 +1,12 @@
-"""The members, generation and state of a classic group, and the operations that keep them consistent.
+"""The state of a classic group, and the operations that keep it consistent.
 
-`classic.protocol` decides when to call these operations. Only this module responds to a member's parked requests, which
-ensures that each gets exactly one response.
+In a classic group, the clients divide the partitions among themselves, and the coordinator only organizes the exchange. One
+such exchange is a *rebalance*. All members send JoinGroup, the coordinator starts a new *generation* and names one member
+as the *leader*, and the leader's SyncGroup brings everyone's assignment. This module has the data and the elementary
+changes. `classic.protocol` decides when to make them.
+
+A JoinGroup or SyncGroup that must wait for other members is *parked*: it is stored in its `Member` without a response. Only
+this module responds to parked requests, which ensures that each gets exactly one response.
 
 ```
                  all members gone, or removed from the group
@@ -20,6 +25,9 @@ ensures that each gets exactly one response.
         DEAD   from every state: deleted, expired, or the partition went to another broker
 ```
 
+The table shows what happens to each request in each state. "Response" means that a JoinGroup is answered at once with the
+current generation, and "rebalance" that the group enters PREPARING_REBALANCE.
+
 | state | join | sync | heartbeat | leave | commit by a member |
 |---|---|---|---|---|---|
 | EMPTY | new: parked | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID |
@@ -27,13 +35,14 @@ ensures that each gets exactly one response.
 | COMPLETING_REBALANCE | same metadata: response; else rebalance | parked | accepted | rebalance | REBALANCE_IN_PROGRESS |
 | STABLE | follower, same metadata: response; else rebalance | current assignment | accepted | rebalance | accepted |
 
-Commits without a member id and generation, from simple consumers and admin clients, are accepted only in EMPTY.
+Admin tools and consumers that assign their own partitions commit without a member id and generation. Such commits are
+accepted only in EMPTY.
 
 Each member lists its assignment protocols in order of preference. The group needs a protocol that all members support, and
 each member votes for its first choice among those.
 
 Source: Kafka 4.2, `ClassicGroup` (also `selectProtocol`, `computeSubscribedTopics`), `ClassicGroupMember`,
-`ClassicGroupState`. KIP-429 changes nothing in how protocols are chosen or topics are read.
+`ClassicGroupState`. Cooperative rebalancing (KIP-429) is up to the clients, and needs nothing here.
 """
 
 from __future__ import annotations
@@ -52,7 +61,8 @@ from strandline_broker.group.requests import MutableBody
 from strandline_broker.machine import Ticket
 from strandline_broker.wire import primitives as p
 
-#: (name, metadata) pairs in order of preference.
+#: The assignment protocols that a member supports, such as "range", as (name, metadata) pairs in order of preference. For a
+#: consumer, the metadata is its encoded subscription.
 Protocols = tuple[tuple[str, bytes], ...]
 #: The protocol type of consumers. The metadata of other types, such as Kafka Connect's, is opaque.
 CONSUMER_PROTOCOL_TYPE = "consumer"
@@ -70,7 +80,7 @@ class GroupState(Enum):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Waiter:
-    """A parked request."""
+    """A parked request: the ticket through which it gets its response, and the API version that the client used."""
 
     ticket: Ticket
     api_version: int
@@ -82,6 +92,7 @@ class Member:
 
     member_id: str
     group_instance_id: str | None
+    """The configured name of a *static* member, which keeps its place across restarts (KIP-345). None for a dynamic one."""
     client_id: str
     client_host: str
     rebalance_timeout_ms: int
@@ -89,6 +100,7 @@ class Member:
     protocol_type: str
     protocols: Protocols
     assignment: bytes = b""
+    """What the leader assigned to this member, in the clients' own encoding."""
     awaiting_join: Waiter | None = None
     """The parked JoinGroup. Only `ClassicGroup` may set it, because the group counts the waiting members."""
     awaiting_sync: Waiter | None = None
@@ -98,9 +110,11 @@ class Member:
 
     @property
     def has_satisfied_heartbeat(self) -> bool:
-        """Whether the member survives its session deadline, because it cannot send heartbeats while its request is parked.
+        """Whether the member stays in the group although its session deadline has passed.
 
-        New members do expire. Otherwise a client that timed out and retried without a member id would leak them.
+        A client cannot send heartbeats while its request is parked, so a parked request counts as a sign of life. That does
+        not apply to a new member. Its client may time out and join again without a member id, and each such retry would
+        leave an abandoned member behind.
         """
         if self.is_new:
             return False
@@ -202,21 +216,24 @@ class InitialWait(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ClassicGroup:
-    """One classic group."""
+    """The members and the rebalance state of one classic group. The module's docstring has the state diagram."""
 
     group_type: ClassVar[str] = "classic"
 
     group_id: str
     state: GroupState = GroupState.EMPTY
     previous_state: GroupState = GroupState.DEAD
+    """The state before `state`. It identifies the first rebalance of an empty group, which waits for more members."""
     state_timestamp_ms: int = -1
     """When the group entered `state`, or -1 if that is unknown."""
     generation: int = 0
+    """The number of completed join phases. Members send it with their requests, which exposes those that missed one."""
     protocol_type: str | None = None
     """The kind of members, such as "consumer". None if the group never had members."""
     protocol_name: str | None = None
     """The protocol that was selected for this generation."""
     leader_id: str | None = None
+    """The id of the member that computes the assignment. None if the group has no members."""
     members: dict[str, Member] = field(default_factory=dict)
     static_members: dict[str, str] = field(default_factory=dict)
     """The member id for each group instance id."""
@@ -225,7 +242,7 @@ class ClassicGroup:
     pending_sync: set[str] = field(default_factory=set)
     """The ids of the members that have not sent SyncGroup in this generation."""
     subscribed_topics: frozenset[str] | None = None
-    """None if the subscriptions are unknown."""
+    """The topics that this generation consumes, whose offsets must be kept. None if the subscriptions cannot be read."""
     new_member_added: bool = False
     """Whether a member has joined during the current initial delay."""
     initial_wait: InitialWait | None = None
@@ -233,7 +250,7 @@ class ClassicGroup:
     readable: bool = False
     """True once a record of the group is committed, so that ListGroups and DescribeGroups show it."""
     predecessor: Any = None
-    """The group of any type that had this id before. It is restored if its deletion and this group's creation both fail."""
+    """The group, of any type, that had this id before and whose deletion has failed. See `group.registry`."""
     upgrade_draft: Any = None
     """The `UpgradeDraft` of `consumer.migration`, while the group is being converted to a consumer group."""
     awaiting_join_count: int = 0
@@ -292,7 +309,10 @@ class ClassicGroup:
         return self._protocols.any_supported_by_all(protocols, len(self.members))
 
     def validate_member(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
-        """Return UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID if the pair names no member, else NONE."""
+        """Return NONE if a request comes from a current member, and otherwise the error for it.
+
+        FENCED_INSTANCE_ID means that another process has since joined with the same group instance id.
+        """
         if group_instance_id is not None:
             existing = self.static_members.get(group_instance_id)
             if existing is None:
@@ -308,7 +328,10 @@ class ClassicGroup:
     # -- members -------------------------------------------------------------------------------------------------
 
     def add(self, member: Member, waiter: Waiter | None = None) -> None:
-        """Add a member with compatible protocols. The first member becomes the leader."""
+        """Add a member with compatible protocols. The first member becomes the leader.
+
+        `waiter` is the member's JoinGroup, which is parked. It is None for a member that is loaded or converted.
+        """
         assert member.member_id not in self.members, "member ids are unique"
         if member.group_instance_id is not None:
             assert member.group_instance_id not in self.static_members, "one member per group instance id"
@@ -345,7 +368,11 @@ class ClassicGroup:
         self.pending_sync.discard(member_id)
 
     def rename_static(self, group_instance_id: str, new_member_id: str, out: Outbox) -> Member:
-        """Give a static member a new member id (KIP-345), and fence the requests parked under the old one."""
+        """Give a static member a new member id because its client has restarted (KIP-345), and return the member.
+
+        The member keeps its assignment and its role as leader. Requests that are parked under the old id get
+        FENCED_INSTANCE_ID, which stops the old process if it is still running.
+        """
         old_member_id = self.static_members[group_instance_id]
         member = self.members.pop(old_member_id)
         self.respond_to_join(member, out, requests.join_error(old_member_id, ErrorCode.FENCED_INSTANCE_ID))
@@ -362,9 +389,9 @@ class ClassicGroup:
         return member
 
     def elect_joined_leader(self) -> bool:
-        """Ensure that the leader has joined in this rebalance, electing another if needed.
+        """Ensure that the leader is a member with a parked JoinGroup, and return False if there is no such member.
 
-        Return False if no member has.
+        The leader learns of its task from the JoinGroup response, so a leader that has not rejoined is replaced.
         """
         if self.leader_id is None:
             return False
@@ -409,6 +436,7 @@ class ClassicGroup:
         return True
 
     def _set_join_waiter(self, member: Member, waiter: Waiter | None) -> None:
+        """Set or clear a member's parked JoinGroup, and keep `awaiting_join_count` in step."""
         if member.awaiting_join is not None:
             self.awaiting_join_count -= 1
         if waiter is not None:
@@ -425,7 +453,10 @@ class ClassicGroup:
         self.state_timestamp_ms = now_ms
 
     def init_next_generation(self, now_ms: int) -> None:
-        """Start the next generation with the current members."""
+        """End the join phase: start the next generation with the current members, and select its protocol.
+
+        The group then waits for the leader's assignment, or becomes empty if no member is left.
+        """
         self.generation += 1
         self.protocol_name = self.select_protocol() if self.members else None
         self.subscribed_topics = self.compute_subscribed_topics()
@@ -448,7 +479,10 @@ class ClassicGroup:
         return {member_id: member.assignment for member_id, member in self.members.items()}
 
     def write(self, assignments: Mapping[str, bytes], out: Outbox) -> None:
-        """Append a group record with the given assignments. The group becomes readable when it is committed."""
+        """Append a record of the whole group. The group becomes `readable` when the record is committed.
+
+        `assignments` is a parameter because the members take over a new assignment only after that commit.
+        """
         protocol = self.protocol_name
         members: tuple[MemberValue, ...] = ()
         if protocol is not None:
@@ -472,6 +506,7 @@ class ClassicGroup:
         out.record(encode_group_key(self.group_id), None)
 
     def _became_readable(self, out: Outbox) -> None:
+        """Note that the log now has this group, so its predecessor can never return."""
         self.readable = True
         self.predecessor = None
 
@@ -493,6 +528,7 @@ def subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
             (version,) = p.INT16.unpack_from(subscription)
             if version < 0:
                 return None
+            # The array starts after the 2 bytes of the version, and each name takes at least the 2 bytes of its length.
             count, pos = p.read_array_length(subscription, 2, 2)
             if count < 0:
                 return None
@@ -505,7 +541,11 @@ def subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
 
 
 def join_success(group: ClassicGroup, member_id: str, *, skip_assignment: bool = False) -> MutableBody:
-    """Return the JoinGroup response for the current generation. Only the leader receives the member list."""
+    """Return the JoinGroup response for the current generation. Only the leader receives the member list.
+
+    The leader needs the list to compute the assignment. `skip_assignment` tells a static leader that has restarted to leave
+    the existing assignment as it is (KIP-814).
+    """
     return {
         "error_code": ErrorCode.NONE,
         "generation_id": group.generation,

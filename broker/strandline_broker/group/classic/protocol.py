@@ -1,15 +1,28 @@
 """The classic rebalance protocol: how members join, sync, send heartbeats, leave and expire.
 
-*Join.* A client without a member id is given one first (KIP-394). A member that joins, leaves or changes its metadata
-triggers a rebalance. JoinGroup requests are then parked until all members have rejoined or the rebalance timeout expires.
+Whenever a member joins, leaves or changes its metadata, the partitions must be divided again. This *rebalance* has two
+phases. In both, a request that must wait for other members is *parked*, which means that its response is sent later.
 
-*Sync.* All members learn the new generation, and the leader submits the assignment. Each member receives its part once the
-assignment is committed.
+1. *Join phase.* The members learn of the rebalance from their heartbeats, and send JoinGroup. These requests are parked
+   until all members have rejoined or the rebalance timeout expires. All responses then announce the new generation, and the
+   response to one member, the leader, also lists the members.
+2. *Sync phase.* Every member sends SyncGroup, and the leader's request has the assignment. The coordinator writes it to the
+   log. Once that record is committed, each member receives its part.
 
-*Static members* (KIP-345) have a group instance id, with which a restarted client resumes its membership without a
-rebalance. A returning leader receives the member list and is told to skip the assignment (KIP-814).
+A new client first obtains a member id, and then repeats its JoinGroup with that id (KIP-394). In between it is a *pending
+member*. A *static member* (KIP-345) has a configured group instance id instead, with which a restarted client resumes its
+membership without a rebalance. All other members are called *dynamic*.
 
-The functions operate on a `ClassicGroup`, whose module has the state diagram, and on the `Outbox` of the current input.
+Three kinds of timers keep a failed client from blocking the group:
+
+| timer | set for | when it fires |
+|---|---|---|
+| `SESSION` | each member and pending member | the member is removed, unless it is excused by a parked request |
+| `JOIN` | the join phase | the phase ends without the dynamic members that have not rejoined |
+| `SYNC` | the sync phase | the members that have not sent SyncGroup are removed, and a new rebalance starts |
+
+`GroupShard` calls these functions. They change a `ClassicGroup`, whose module has the state diagram, and put responses,
+records and timers into `out`, the `Outbox` of the current request or timer.
 
 Source: Kafka 4.2, `GroupMetadataManager`: `classicGroupJoinToClassicGroup` and below, `prepareRebalance`,
 `completeClassicGroupJoin`, `classicGroupSyncToClassicGroup`, `expirePendingSync`,
@@ -55,7 +68,7 @@ JOIN = "join"
 SYNC = "sync"
 
 #: JoinGroup has SkipAssignment from this version on (KIP-814).
-_SKIP_ASSIGNMENT = 9
+_FIRST_VERSION_WITH_SKIP_ASSIGNMENT = 9
 
 #: From this version on, a dynamic member must obtain a member id before it joins (KIP-394).
 KNOWN_MEMBER_ID_REQUIRED = 4
@@ -83,7 +96,7 @@ def check_join(request: JoinRequest, min_session_timeout_ms: int, max_session_ti
 
 
 def unique_protocols(protocols: Protocols) -> Protocols:
-    """Drop duplicate protocol names, keeping the first."""
+    """Drop repeated protocol names and keep the first of each, because the group counts a member once per protocol."""
     metadata_by_name: dict[str, bytes] = {}
     for name, metadata in protocols:
         metadata_by_name.setdefault(name, metadata)
@@ -107,6 +120,7 @@ def join(group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.
 
 
 def _has_room(group: ClassicGroup, member_id: str, max_size: int) -> bool:
+    """Whether the limits on the group's size admit this JoinGroup. `member_id` is empty for a new client."""
     if not member_id and len(group.pending_join) >= MAX_PENDING_MEMBERS:
         return False
     if group.state is GroupState.EMPTY:
@@ -126,16 +140,18 @@ def _reject_join(ticket: Ticket, request: JoinRequest, member_id: str, error: Er
 def _join_new(
     group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.Random, out: Outbox
 ) -> None:
-    """Handle a JoinGroup without a member id."""
+    """Handle a JoinGroup without a member id: generate one, and add the client or tell it to join again with that id."""
     instance_id = request.group_instance_id
     prefix = request.client_id if instance_id is None else instance_id
-    member_id = f"{_shorten(prefix)}-{new_uuid(rng)}"
+    member_id = f"{_truncate_id_prefix(prefix)}-{new_uuid(rng)}"
     if instance_id is not None:
         if instance_id in group.static_members:
             rejoin_static(group, ticket, request, member_id, out)
         else:
             _add_member(group, ticket, request, member_id, out)
     elif request.api_version >= KNOWN_MEMBER_ID_REQUIRED:
+        # A client that times out before it learns its id joins again as a new member. Sending the id first keeps such
+        # retries from adding members. The session timer removes the pending member if the client never returns.
         group.pending_join.add(member_id)
         out.arm(session_key(group, member_id), request.session_timeout_ms)
         _reject_join(ticket, request, member_id, ErrorCode.MEMBER_ID_REQUIRED, out)
@@ -144,7 +160,7 @@ def _join_new(
 
 
 def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: Outbox) -> None:
-    """Handle a JoinGroup with a member id."""
+    """Handle a JoinGroup with a member id, from a pending member or from a member that rejoins."""
     member_id = request.member_id
     if member_id in group.pending_join:
         if request.group_instance_id is not None:
@@ -162,6 +178,7 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
     if reason is None:
         # Repeat the earlier JoinGroup response, which may have been lost.
         body = join_success(group, member_id)
+        # The assignment is settled, so nothing is left to compute from the member list.
         if group.state is GroupState.STABLE:
             body["members"] = []
         out.reply(ticket, requests.for_join_version(body, request.api_version))
@@ -187,6 +204,7 @@ def _rebalance_reason(group: ClassicGroup, member: Member, request: JoinRequest)
 def _add_member(
     group: ClassicGroup, ticket: Ticket, request: JoinRequest, member_id: str, out: Outbox
 ) -> None:
+    """Add a new member, park its JoinGroup, and start a rebalance unless one is running."""
     member = Member(
         member_id,
         request.group_instance_id,
@@ -198,6 +216,7 @@ def _add_member(
         request.protocols,
         is_new=True,
     )
+    # A member that arrives during the initial delay of an empty group extends that delay. See `on_join_timer`.
     if group.state is GroupState.PREPARING_REBALANCE and group.previous_state is GroupState.EMPTY:
         group.new_member_added = True
     group.add(member, Waiter(ticket, request.api_version))
@@ -208,7 +227,8 @@ def _add_member(
     rebalance_or_complete(group, f"new member {quoted(member_id)}; client reason: {reason}", out)
 
 
-def _shorten(prefix: str) -> str:
+def _truncate_id_prefix(prefix: str) -> str:
+    """Cut a client's name so that a member id made from it fits into the group record. A split character is dropped."""
     data = prefix.encode()
     return prefix if len(data) <= _MAX_NAME_BYTES else data[:_MAX_NAME_BYTES].decode(errors="ignore")
 
@@ -221,12 +241,17 @@ class _BeforeRejoin:
     leader_id: str | None
     protocols: Protocols
     timeouts_ms: tuple[int, int]
+    """The rebalance timeout and the session timeout."""
 
 
 def rejoin_static(
     group: ClassicGroup, ticket: Ticket, request: JoinRequest, new_member_id: str, out: Outbox
 ) -> None:
-    """Let a client that joins without a member id replace the static member with the same instance id."""
+    """Let a restarted client take over the static member that has its group instance id.
+
+    The member gets `new_member_id`, which fences the previous process. If the group is stable and its protocol stays the
+    same, the member keeps its assignment, and the other members notice nothing. Otherwise it takes part in a rebalance.
+    """
     instance_id = request.group_instance_id
     assert instance_id is not None
     old_member_id = group.static_members[instance_id]
@@ -250,7 +275,8 @@ def rejoin_static(
     elif group.state is GroupState.PREPARING_REBALANCE:
         complete_if_all_joined(group, out)
     else:
-        # If stable, the new metadata changes the selected protocol. If completing, the leader is assigning to the old id.
+        # Either the group is stable and the member's new metadata changes the selected protocol. Or the group is in the
+        # sync phase, in which the leader assigns partitions to the old member id, so the new id would get none.
         prepare_rebalance(group, reason, out)
 
 
@@ -266,19 +292,20 @@ def _write_new_id(
         # Otherwise a rebalance has started since, and is responsible for this request.
         return group.state is GroupState.STABLE and member.awaiting_join is waiter
 
-    def written(out: Outbox) -> None:
+    def on_committed(out: Outbox) -> None:
         if not is_still_parked():
             return
         is_leader = group.leader_id == member.member_id
         body = join_success(group, member.member_id, skip_assignment=is_leader)
-        if waiter.api_version < _SKIP_ASSIGNMENT:
-            # Report the leader's old id, so that an old client does not compute a new assignment.
+        if waiter.api_version < _FIRST_VERSION_WITH_SKIP_ASSIGNMENT:
+            # An old client cannot be told to skip the assignment. Reporting the leader's id from before the restart has the
+            # same effect, because a restarted leader then takes itself for a follower.
             body |= {"leader": before.leader_id or "", "members": [], "skip_assignment": False}
         group.respond_to_join(member, out, body)
         # The session timer may have fired without effect while the request was parked.
         renew_session(group, member, out)
 
-    def failed(error: ErrorCode, out: Outbox) -> None:
+    def on_failed(error: ErrorCode, out: Outbox) -> None:
         if not is_still_parked():
             return
         body = join_success(group, member.member_id)
@@ -296,8 +323,8 @@ def _write_new_id(
         renew_session(group, member, out)
 
     group.write(group.assignments(), out)
-    out.when_committed(written)
-    out.when_failed(failed)
+    out.when_committed(on_committed)
+    out.when_failed(on_failed)
 
 
 def rebalance_or_complete(group: ClassicGroup, reason: str, out: Outbox) -> None:
@@ -309,7 +336,10 @@ def rebalance_or_complete(group: ClassicGroup, reason: str, out: Outbox) -> None
 
 
 def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
-    """Start the join phase for the next generation."""
+    """Start the join phase for the next generation, and abandon the sync phase if one is running.
+
+    `reason` is for the log. The join phase completes within this call if no member is missing.
+    """
     if group.state is GroupState.COMPLETING_REBALANCE:
         reset_assignments(group, ErrorCode.REBALANCE_IN_PROGRESS, out)
     group.pending_sync.clear()
@@ -320,7 +350,7 @@ def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
         f"group {quoted(group.group_id)}: preparing to rebalance generation {group.generation} ({reason})"
     )
     if was_empty:
-        # Wait for more members before the first assignment.
+        # The instances of an application usually start together. Waiting for them saves one rebalance for each.
         delay_ms = out.config.initial_rebalance_delay_ms
         group.new_member_added = False
         group.initial_wait = InitialWait(delay_ms, remaining_ms=max(group.rebalance_timeout_ms - delay_ms, 0))
@@ -349,6 +379,7 @@ def on_join_timer(group: ClassicGroup, out: Outbox) -> None:
     if wait is None or not group.new_member_added or wait.remaining_ms == 0:
         complete_join(group, out)
         return
+    # Members are still arriving, so wait once more. All delays together are limited by the rebalance timeout.
     group.new_member_added = False
     next_delay_ms = min(out.config.initial_rebalance_delay_ms, wait.remaining_ms)
     group.initial_wait = InitialWait(next_delay_ms, remaining_ms=max(wait.remaining_ms - wait.delay_ms, 0))
@@ -356,7 +387,11 @@ def on_join_timer(group: ClassicGroup, out: Outbox) -> None:
 
 
 def complete_join(group: ClassicGroup, out: Outbox) -> None:
-    """Complete the join phase, removing dynamic members that did not rejoin. Static ones stay until they expire."""
+    """End the join phase: start the next generation, and respond to all parked JoinGroup requests.
+
+    Dynamic members that have not rejoined are removed. Static members may be restarting, so they stay until their sessions
+    expire. If no member is left, the group becomes empty. Otherwise the sync phase begins.
+    """
     out.cancel(join_key(group))
     missing = [member for member in group.members.values() if member.awaiting_join is None]
     for member in missing:
@@ -390,7 +425,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
 
 
 def record_sync(group: ClassicGroup, member_id: str, out: Outbox) -> None:
-    """Record that a member has sent its SyncGroup."""
+    """Note that a member has sent its SyncGroup, and stop the sync timer once all members have."""
     group.pending_sync.discard(member_id)
     if not group.pending_sync:
         out.cancel(sync_key(group))
@@ -443,6 +478,7 @@ def sync(group: ClassicGroup, ticket: Ticket, request: SyncRequest, out: Outbox)
 
 
 def _sync_error(group: ClassicGroup, request: SyncRequest) -> ErrorCode:
+    """Return the error for a SyncGroup, or NONE if it comes from a member of the current generation and may proceed."""
     if group.state is GroupState.EMPTY:
         return ErrorCode.UNKNOWN_MEMBER_ID
     error = group.validate_member(request.member_id, request.group_instance_id)
@@ -450,16 +486,17 @@ def _sync_error(group: ClassicGroup, request: SyncRequest) -> ErrorCode:
         return error
     if request.generation_id != group.generation:
         return ErrorCode.ILLEGAL_GENERATION
-    if _differs(request.protocol_type, group.protocol_type):
+    if _contradicts(request.protocol_type, group.protocol_type):
         return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-    if _differs(request.protocol_name, group.protocol_name):
+    if _contradicts(request.protocol_name, group.protocol_name):
         return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     if group.state is GroupState.PREPARING_REBALANCE:
         return ErrorCode.REBALANCE_IN_PROGRESS
     return ErrorCode.NONE
 
 
-def _differs(requested: str | None, chosen: str | None) -> bool:
+def _contradicts(requested: str | None, chosen: str | None) -> bool:
+    """Whether a request names another value than the group has chosen. Old clients send None, which matches anything."""
     return requested is not None and chosen is not None and requested != chosen
 
 
@@ -470,22 +507,23 @@ def _write_assignments(group: ClassicGroup, request: SyncRequest, out: Outbox) -
     if unassigned:
         out.note(f"group {quoted(group.group_id)}: the leader assigned nothing to {quoted_all(unassigned)}")
 
-    def still_expected() -> bool:
+    def is_still_awaited() -> bool:
+        # Another rebalance may begin while the record is replicated. It answers the parked requests itself.
         return group.state is GroupState.COMPLETING_REBALANCE and group.generation == request.generation_id
 
-    def written(out: Outbox) -> None:
-        if still_expected():
+    def on_committed(out: Outbox) -> None:
+        if is_still_awaited():
             set_assignments(group, assignments, out)
             group.transition_to(GroupState.STABLE, out.now_ms)
 
-    def failed(error: ErrorCode, out: Outbox) -> None:
-        if still_expected():
+    def on_failed(error: ErrorCode, out: Outbox) -> None:
+        if is_still_awaited():
             reset_assignments(group, error, out)
             rebalance_or_complete(group, f"{error.name} when storing the assignment", out)
 
     group.write(assignments, out)
-    out.when_committed(written)
-    out.when_failed(failed)
+    out.when_committed(on_committed)
+    out.when_failed(on_failed)
 
 
 def heartbeat(group: ClassicGroup, request: HeartbeatRequest, out: Outbox) -> ErrorCode:
@@ -526,6 +564,7 @@ def _describe_departure(departed: list[LeavingMember]) -> str:
 
 
 def _leave_one(group: ClassicGroup, leaver: LeavingMember, out: Outbox) -> ErrorCode:
+    """Remove one member or pending member and return NONE, or return why the request does not identify one."""
     member_id = leaver.member_id
     if not member_id:
         # Admin clients identify static members by instance id alone.

@@ -1,10 +1,18 @@
-"""Serves JoinGroup, SyncGroup, Heartbeat and LeaveGroup in a consumer group, while its members migrate.
+"""Serves clients of the classic protocol that are members of a consumer group (KIP-848).
 
-The coordinator translates. The generation is the member epoch. Heartbeat returns REBALANCE_IN_PROGRESS when the member can
-take a step towards its target, JoinGroup takes that step, and SyncGroup returns the current assignment. No member is the
-leader, and no request waits for another member.
+An application switches to the consumer protocol with a rolling restart, so for a while its group has members of both
+protocols. The coordinator computes the assignment for all of them, and moves each member towards its *target*, the
+partitions that it should end up with. A classic member knows nothing of this. It sees ordinary rebalances, in which it is
+never the leader:
 
-The functions return the response or raise KafkaError, after which the caller undoes `out`.
+1. Heartbeat returns REBALANCE_IN_PROGRESS when the member can take a step towards its target.
+2. The member sends JoinGroup, which takes that step. The response has the member's epoch in place of a generation.
+3. The member sends SyncGroup, which returns the partitions that it may consume now.
+
+No request waits for another member. A member that does not send the next request within its rebalance timeout is removed.
+
+`GroupShard` calls these functions. Each returns the response or raises KafkaError, after which the shard undoes the changes
+that were recorded in `out`.
 
 Source: Kafka 4.2, `GroupMetadataManager.classicGroupJoinToConsumerGroup` and its siblings.
 """
@@ -38,23 +46,28 @@ from strandline_broker.group.requests import (
 def join(
     groups: GroupRegistry, group: ConsumerGroup, request: JoinRequest, rng: random.Random, out: Outbox
 ) -> MutableBody:
-    """Handle JoinGroup."""
+    """Handle JoinGroup: add or update the member, and move it one step towards its target.
+
+    The group becomes a classic group again if this request replaces its last member of the consumer protocol, which happens
+    when a static member restarts with the classic protocol.
+    """
     if out.config.consumer_migration_policy == "disabled":  # since Kafka 4.2.2
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     member_id = request.member_id or new_member_id(rng)
     instance_id = request.group_instance_id
     membership.check_size(group, member_id, out)
-    subscription = _check_join(group, request)
+    subscription = _read_subscription(group, request)
     if not request.member_id and instance_id is None and request.api_version >= KNOWN_MEMBER_ID_REQUIRED:
+        # A new dynamic member is only given its id, and must join again with it (KIP-394).
         body = requests.join_error(member_id, ErrorCode.MEMBER_ID_REQUIRED)
         return requests.for_join_version(body, request.api_version)
 
-    # The member that has this instance id so far.
-    holder = group.static_members.get(instance_id or "")
+    # A static member that joins without a member id has restarted, and takes over from the member with its instance id.
+    previous_member_id = group.static_members.get(instance_id or "")
     if request.member_id and instance_id is not None:
         group.require_member(member_id, instance_id)
-    elif holder is not None:
-        membership.replace_static_member(group, holder, member_id, out)
+    elif previous_member_id is not None:
+        membership.replace_static_member(group, previous_member_id, member_id, out)
     old = group.members.get(member_id) or Member()
     new = old._replace(
         instance_id=instance_id or old.instance_id,
@@ -70,7 +83,7 @@ def join(
     patterns.drop_if_unused(group, old.pattern, out)
     resubscribed = (new.topic_names, new.pattern) != (old.topic_names, old.pattern)
 
-    has_restarted_as_classic = holder is not None and old.classic is None
+    has_restarted_as_classic = previous_member_id is not None and old.classic is None
     if has_restarted_as_classic and migration.may_downgrade(group, (), out):
         # No member with the consumer protocol remains.
         if not resubscribed:
@@ -83,10 +96,11 @@ def join(
         target.update_target(group, out)
         membership.reconcile(group, member_id, subscription.owned, out, resubscribed=resubscribed)
         membership.renew_session(group, member_id, out)
+        # The member has rejoined in time. Its next deadline is for the SyncGroup.
         out.cancel((JOIN, group.group_id, member_id))
         out.arm((SYNC, group.group_id, member_id), request.rebalance_timeout_ms)
 
-    # No member is the leader, so the remaining fields are empty, as in an error response.
+    # No member is the leader, so the leader's id and the member list stay empty. `join_error` supplies those empty fields.
     return requests.join_error(member_id, ErrorCode.NONE) | {
         "generation_id": group.current(member_id).epoch,
         "protocol_type": CONSUMER_PROTOCOL_TYPE,
@@ -94,8 +108,12 @@ def join(
     }
 
 
-def _check_join(group: ConsumerGroup, request: JoinRequest) -> embedded.Subscription:
-    """Return the member's subscription. All classic members must share a protocol, which a downgrade needs."""
+def _read_subscription(group: ConsumerGroup, request: JoinRequest) -> embedded.Subscription:
+    """Check that a JoinGroup fits the group, and return the subscription of its preferred protocol. Raises KafkaError.
+
+    The member must support a protocol that all other classic members support. The coordinator does not use that protocol
+    itself, but the group needs one if it becomes a classic group again.
+    """
     has_common_protocol = any(
         group.classic_protocols[name] == group.classic_count for name, _ in request.protocols
     )
@@ -111,7 +129,7 @@ def _check_join(group: ConsumerGroup, request: JoinRequest) -> embedded.Subscrip
 
 
 def sync(group: ConsumerGroup, request: SyncRequest, out: Outbox) -> MutableBody:
-    """Handle SyncGroup."""
+    """Handle SyncGroup: return the partitions that the member may consume, encoded as a leader would have sent them."""
     member_id = request.member_id
     protocol, subscription = _require_classic(group, request).protocols[0]
     if request.protocol_type not in (None, CONSUMER_PROTOCOL_TYPE):
@@ -119,9 +137,10 @@ def sync(group: ConsumerGroup, request: SyncRequest, out: Outbox) -> MutableBody
     if request.protocol_name not in (None, protocol):
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     current = group.current(member_id)
-    # A member that has partitions to revoke stays at its epoch, and needs its assignment to learn which.
+    # The group has changed since the member's join, so the member must rejoin. The exception is a member with partitions to
+    # revoke. It keeps its old epoch on purpose, and needs this response to learn which partitions to give up.
     if group.epoch > current.epoch and current.state is not MemberState.UNREVOKED_PARTITIONS:
-        _expect_join(group, member_id, out)
+        _start_rejoin_deadline(group, member_id, out)
         raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
     out.cancel((SYNC, group.group_id, member_id))
     membership.renew_session(group, member_id, out)
@@ -134,12 +153,12 @@ def sync(group: ConsumerGroup, request: SyncRequest, out: Outbox) -> MutableBody
 
 
 def heartbeat(group: ConsumerGroup, request: HeartbeatRequest, out: Outbox) -> MutableBody:
-    """Handle Heartbeat."""
+    """Handle Heartbeat: renew the session, and raise REBALANCE_IN_PROGRESS if the member should send JoinGroup."""
     member_id = request.member_id
     _require_classic(group, request)
     membership.renew_session(group, member_id, out)
     if _should_rejoin(group, member_id):
-        _expect_join(group, member_id, out)
+        _start_rejoin_deadline(group, member_id, out)
         raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
     return requests.error_only(ErrorCode.NONE)
 
@@ -150,6 +169,7 @@ def _should_rejoin(group: ConsumerGroup, member_id: str) -> bool:
     if current.epoch < group.epoch:
         return True
     if current.state is MemberState.UNRELEASED_PARTITIONS:
+        # The member waits for partitions of other members. Rejoining is worthwhile once all of them are free.
         return not reconciliation.is_waiting_for_release(group, member_id)
     return current.state is not MemberState.STABLE
 
@@ -157,9 +177,11 @@ def _should_rejoin(group: ConsumerGroup, member_id: str) -> bool:
 def leave(groups: GroupRegistry, group: ConsumerGroup, request: LeaveRequest, out: Outbox) -> MutableBody:
     """Handle LeaveGroup. Admin clients also use it to remove members of the consumer protocol."""
     results = []
+    # An ordered set, because a request may name a member twice.
     leaving: dict[str, None] = {}
     for leaver in request.members:
         instance_id = leaver.group_instance_id
+        # An admin client may name a static member by its instance id alone.
         member_id = leaver.member_id or group.static_members.get(instance_id or "", "")
         error = ErrorCode.NONE
         try:
@@ -174,6 +196,7 @@ def leave(groups: GroupRegistry, group: ConsumerGroup, request: LeaveRequest, ou
 
 
 def _require_classic(group: ConsumerGroup, request: SyncRequest | HeartbeatRequest) -> ClassicMetadata:
+    """Return the sender's classic metadata. Raises KafkaError unless it is a classic member and has its current epoch."""
     classic = group.require_member(request.member_id, request.group_instance_id).classic
     if classic is None:
         raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
@@ -182,7 +205,7 @@ def _require_classic(group: ConsumerGroup, request: SyncRequest | HeartbeatReque
     return classic
 
 
-def _expect_join(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+def _start_rejoin_deadline(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
     """Give the member one rebalance timeout to rejoin. A repeated call does not extend the deadline."""
     key = JOIN, group.group_id, member_id
     if not out.is_armed(key):

@@ -1,6 +1,17 @@
-"""The state of a consumer group, and the checks that other APIs make against it.
+"""The state of a consumer group (KIP-848), and the checks that the offset APIs make against it.
 
-The group's state follows from its epochs:
+In a consumer group, the coordinator computes a *target assignment*, and each member moves towards its part of it at its own
+pace. What a member owns at the moment is its *current assignment*. Three numbers track the progress:
+
+- The *group epoch* increases whenever the members, their subscriptions or the subscribed topics change.
+- The *assignment epoch* is the group epoch for which the target was computed.
+- A *member epoch* is the assignment epoch that one member has reached.
+
+`ModernGroup` has the parts that share groups have too. This subclass adds current assignments, subscriptions by regular
+expression (*patterns*), and members that still use the classic protocol. The stored state changes only through
+`ConsumerGroup.apply`, one record at a time, which also maintains the counts that spare heartbeats a scan of all members.
+
+The state that clients see is not stored, but follows from the epochs:
 
 | state | condition |
 |---|---|
@@ -33,43 +44,50 @@ STATIC_LEAVE_EPOCH = -2
 #: OffsetCommit has member epochs and STALE_MEMBER_EPOCH from this version on.
 _COMMIT_WITH_EPOCH = 9
 #: The state of a member that has no assignment record yet.
-_JOINING = Current()
+_NO_ASSIGNMENT = Current()
 #: Approximate memory for one entry of a set of names.
 _ENTRY_BYTES = 32
 
 
 class Resolution(NamedTuple):
-    """Which regular expressions were resolved together, in which `ClusterMetadata.pattern_version`, and when."""
+    """One run that matched a group's patterns against the topics. It is kept to tell when the next run is due."""
 
     patterns: frozenset[str]
     version: int
+    """The `ClusterMetadata.pattern_version` at that time, which changes when topics are created or ACLs change."""
     timestamp_ms: int
 
 
 class ConsumerGroup(ModernGroup[Member]):
-    """One consumer group."""
+    """The members of one consumer group, with their target and current assignments."""
 
     group_type = "consumer"
     protocol_type = "consumer"
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         super().__init__(group_id, cluster)
-        # The topics that each regular expression matches, and the running computation of new results (see `patterns`).
+        # The topics that each pattern matches. A new pattern is missing until the module `patterns` has resolved it.
         self.resolved: dict[str, Resolved] = {}
+        # The computation of new values for `resolved`, while one is running.
         self.resolving: Computation[dict[str, Resolved]] | None = None
-        # The last resolution, if the log rejected its results as too large.
+        # The last resolution, if the log rejected its results as too large. It keeps heartbeats from repeating the work.
         self.oversized_result: Resolution | None = None
-        # The number of members with each regular expression, and of classic members with each protocol.
+        # The number of members that subscribe with each pattern.
         self.patterns: Counter[str] = Counter()
+        # The number of classic members that support each assignment protocol, and the number of all classic members.
         self.classic_protocols: Counter[str] = Counter()
         self.classic_count = 0
-        # Set by `migration` after the log has rejected a downgrade as too large.
+        # None, unless the log has rejected the conversion to a classic group as too large. `migration` then does not try
+        # again until the group has shrunk to this size.
         self.max_downgrade_members: int | None = None
         # When the last member was removed. It applies only while the group is empty. No record has this field, so a replay
         # takes the timestamp of the group epoch's record, which every removal writes.
         self.empty_since_ms = 0
+        # The sum of `member_bytes` over all members, for the coordinator's memory limit.
         self._members_bytes = 0
+        # The number of members that prefer each assignor.
         self._assignor_votes: Counter[str] = Counter()
+        # The epoch and current assignment for each member id.
         self._current: dict[str, Current] = {}
         # The number of owners by topic id and partition. It exceeds 1 only while a compacted log is replayed, or if the
         # leader of the classic group before an upgrade gave a partition to several members.
@@ -78,16 +96,20 @@ class ConsumerGroup(ModernGroup[Member]):
     # -- records -------------------------------------------------------------------------------------------------
 
     def encode(self, part: Part, name: str, value: Any) -> tuple[bytes, bytes | None]:
-        """See `ModernGroup.encode`."""
+        """Return the key and value of a record. A `value` of None is a tombstone."""
         key = records.KEYS.encode(self.group_id, part, name)
         return key, None if value is None else records.encode_value(part, value)
 
     def apply(self, part: Part, name: str, value: Any) -> Any:
-        """See `ModernGroup.apply`."""
+        """Apply one record, and return the previous value, with which another call undoes the change.
+
+        `part` is the type of the record, and determines the type of `value`. `name` is the member id or the pattern that
+        the record is about, and is empty for the epochs. A `value` of None is a tombstone.
+        """
         previous: Any
         if part is Part.CURRENT:
             previous = swap(self._current, name, value)
-            self._index_owners(previous or _JOINING, value or _JOINING)
+            self._index_owners(previous or _NO_ASSIGNMENT, value or _NO_ASSIGNMENT)
         elif part is Part.PATTERN:
             previous = swap(self.resolved, name, value)
             recount(
@@ -96,11 +118,12 @@ class ConsumerGroup(ModernGroup[Member]):
         else:
             previous = super().apply(part, name, value)
             if part is Part.MEMBER:
-                self._count_choices(previous or Member(), value or Member())
-                self._members_bytes += _size_of(name, value) - _size_of(name, previous)
+                self._update_member_counts(previous or Member(), value or Member())
+                self._members_bytes += _metadata_bytes(name, value) - _metadata_bytes(name, previous)
         return previous
 
     def _index_owners(self, old: Current, new: Current) -> None:
+        """Update `_owners` for a member's new assignment. A partition that it is still revoking counts as owned."""
         self._move_ownership(old.assigned, new.assigned)
         self._move_ownership(old.revoking, new.revoking)
 
@@ -118,8 +141,9 @@ class ConsumerGroup(ModernGroup[Member]):
             if not owners:
                 del self._owners[topic_id]
 
-    def _count_choices(self, old: Member, new: Member) -> None:
+    def _update_member_counts(self, old: Member, new: Member) -> None:
         """Update the counts of patterns, assignors and classic protocols for a member that changes."""
+        # A member without a pattern or a preferred assignor is not counted, so `filter` drops the empty value.
         recount(self.patterns, filter(None, [old.pattern]), filter(None, [new.pattern]))
         recount(self._assignor_votes, filter(None, [old.assignor]), filter(None, [new.assignor]))
         recount(self.classic_protocols, _protocol_names(old), _protocol_names(new))
@@ -129,7 +153,10 @@ class ConsumerGroup(ModernGroup[Member]):
             self.classic_count += 1
 
     def write_tombstones(self, out: Outbox) -> None:
-        """Append a tombstone for every record of the group, in the order that Kafka requires. The state is unchanged."""
+        """Append a tombstone for every record of the group, in the order that Kafka requires.
+
+        The object itself is not changed, so the registry can put it back if the tombstones are not written.
+        """
         for part, names in (
             (Part.CURRENT, self._current),
             (Part.TARGET, self.targets),
@@ -145,7 +172,7 @@ class ConsumerGroup(ModernGroup[Member]):
 
     def current(self, member_id: str) -> Current:
         """Return a member's epoch and current assignment."""
-        return self._current.get(member_id, _JOINING)
+        return self._current.get(member_id, _NO_ASSIGNMENT)
 
     def has_owner(self, topic_id: bytes, partition: int) -> bool:
         """Whether a member has the partition assigned, or has not confirmed its revocation yet."""
@@ -179,11 +206,11 @@ class ConsumerGroup(ModernGroup[Member]):
         return max(ASSIGNORS, key=lambda name: (self._assignor_votes[name], name == DEFAULT_ASSIGNOR))
 
     def default_times_ms(self, config: GroupConfig) -> tuple[int, int]:
-        """See `ModernGroup.default_times_ms`."""
+        """Return the broker's (session timeout, heartbeat interval), which apply unless the group's config has its own."""
         return config.consumer_session_timeout_ms, config.consumer_heartbeat_interval_ms
 
     def assignor(self) -> Assignor:
-        """See `ModernGroup.assignor`."""
+        """Return the assignor that computes the next target assignment."""
         return ASSIGNORS[self.assignor_name]
 
     def is_reconciled(self, member_id: str) -> bool:
@@ -203,7 +230,7 @@ class ConsumerGroup(ModernGroup[Member]):
     def member_bytes(self, member_id: str) -> int | None:
         """Return the size of a member's metadata, or None if there is no such member."""
         member = self.members.get(member_id)
-        return None if member is None else _size_of(member_id, member)
+        return None if member is None else _metadata_bytes(member_id, member)
 
     def count_members(self) -> tuple[int, int]:
         """Return the number of members, and the size of their metadata and of the resolved regular expressions."""
@@ -232,7 +259,7 @@ class ConsumerGroup(ModernGroup[Member]):
                     "subscribed_topic_regex": member.pattern,
                     "assignment": self.describe_assignment(current.assigned),
                     "target_assignment": self.describe_assignment(target),
-                    "member_type": int(member.classic is None),
+                    "member_type": int(member.classic is None),  # 0 is classic, 1 is consumer
                 }
                 for member_id, member, current, target in snapshot
             ),
@@ -258,10 +285,16 @@ class ConsumerGroup(ModernGroup[Member]):
         return self.members[member_id]
 
     def check_commit(self, request: CommitRequest, *, transactional: bool) -> ErrorCode:
-        """Return the error for an OffsetCommit or TxnOffsetCommit, or NONE."""
+        """Return the error for an OffsetCommit or TxnOffsetCommit, or NONE.
+
+        The check keeps a member from overwriting the offset of a partition that has moved to another member. The request's
+        `generation_id` has the member epoch, which must normally be the current one.
+        """
         epoch = request.generation_id
         if epoch < 0 and not self.members:
-            return ErrorCode.NONE
+            return (
+                ErrorCode.NONE
+            )  # a client outside the group, such as an admin tool, may commit while it is empty
         is_anonymous = not request.member_id and request.group_instance_id is None
         if transactional and epoch == NO_GENERATION and is_anonymous:
             return ErrorCode.NONE  # a producer from before KIP-447, which does not name its consumer
@@ -273,6 +306,8 @@ class ConsumerGroup(ModernGroup[Member]):
         current = self.current(request.member_id)
         if epoch == current.epoch:
             return ErrorCode.NONE
+        # A heartbeat may raise the epoch while a commit is on its way. That commit is safe if its partitions have not
+        # changed hands since (KIP-1251).
         if member.classic is None and epoch < current.epoch and _has_owned_since(current, request):
             return ErrorCode.NONE
         # Classic members and transactional producers do not support STALE_MEMBER_EPOCH.
@@ -292,7 +327,8 @@ class ConsumerGroup(ModernGroup[Member]):
         return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
 
 
-def _size_of(member_id: str, member: Member | None) -> int:
+def _metadata_bytes(member_id: str, member: Member | None) -> int:
+    """Return the approximate size of the strings and bytes that a client has made the group store for a member."""
     if member is None:
         return 0
     texts = (member_id, member.instance_id, member.rack_id, member.client_id, member.pattern)

@@ -1,7 +1,16 @@
-"""ConsumerGroupHeartbeat, the only request with which a member joins, stays in and leaves a consumer group (KIP-848).
+"""Handles ConsumerGroupHeartbeat, the one request with which a member joins, stays in and leaves a group (KIP-848).
 
-A heartbeat carries the fields that have changed since the last one. Epoch 0 joins, -1 leaves, and -2 lets a static member
-leave while it keeps its partitions for one session timeout. Every other heartbeat runs three steps:
+The coordinator computes a *target assignment* for the whole group, and uses the responses to move each member towards its
+part. The *group epoch* increases with every change that calls for a new target. A member has its own epoch, which it
+repeats in each request. Three values of that field have a special meaning:
+
+| member epoch | meaning |
+|---|---|
+| 0 | The member joins, or joins again after an error. |
+| -1 | The member leaves. |
+| -2 | A static member, which has a configured instance id, restarts. It keeps its partitions for one session timeout. |
+
+A request carries only the fields that have changed since the previous one. Unless the member leaves, there are three steps:
 
 1. Store the member's subscription. Increase the group epoch if a subscription or a subscribed topic has changed.
 2. Compute the target assignment if it is older than the group epoch (`modern.target`).
@@ -36,13 +45,13 @@ _CLIENT_GENERATES_ID = 1
 
 
 def new_member_id(rng: random.Random) -> str:
-    """Return a member id in the form of Kafka's `Uuid`."""
+    """Return a random member id, as a UUID in URL-safe base64 without padding, which is how Kafka prints one."""
     return base64.urlsafe_b64encode(new_uuid(rng).bytes).decode().rstrip("=")
 
 
 def validate(request: ConsumerHeartbeatRequest) -> None:
     """Check the fields that do not depend on the group. Raises KafkaError INVALID_REQUEST, UNSUPPORTED_ASSIGNOR."""
-    problem = _problem(request)
+    problem = _validation_problem(request)
     if problem is not None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
     if request.assignor is not None and request.assignor not in ASSIGNORS:
@@ -52,12 +61,13 @@ def validate(request: ConsumerHeartbeatRequest) -> None:
         )
 
 
-def _problem(request: ConsumerHeartbeatRequest) -> str | None:
+def _validation_problem(request: ConsumerHeartbeatRequest) -> str | None:
     """Return the reason why a heartbeat is invalid, or None if it is valid."""
     epoch = request.member_epoch
+    # In version 0, the coordinator generates the id, so a joining member has none yet.
     needs_id = request.api_version >= _CLIENT_GENERATES_ID or epoch > 0 or epoch == LEAVE_EPOCH
     may_omit_id = not needs_id and not request.member_id
-    # Fields that are None are not checked.
+    # The keys are the names that Kafka's messages use. A value of None is absent and is not checked.
     texts = {
         "MemberId": None if may_omit_id else request.member_id,
         "GroupId": request.group_id,
@@ -93,10 +103,11 @@ def heartbeat(
         return _leave(groups, group, request, out)
     member_id = request.member_id or new_member_id(rng)
     membership.check_size(group, member_id, out)
+    # Compiling is costly, and a pattern that another member already uses is known to be valid.
     if request.pattern and request.pattern not in group.patterns:
         patterns.validate(request.pattern)
     if request.member_epoch == JOIN_EPOCH:
-        _admit(group, member_id, request.instance_id, out)
+        _take_over_static_member(group, member_id, request.instance_id, out)
     else:
         group.require_member(member_id, request.instance_id)
         _check_epoch(group.current(member_id), request)
@@ -108,8 +119,9 @@ def heartbeat(
     membership.renew_session(group, member_id, out)
 
     current = group.current(member_id)
-    # A client sends all fields after an error or a timeout, when it may have missed a response.
-    is_full = (
+    # The response has the assignment only if it has changed, or if the client may have missed it. A client signals the
+    # latter by sending all fields, as it does after an error or a timeout.
+    is_full_request = (
         request.rebalance_timeout_ms != -1
         and request.owned is not None
         and (request.topic_names is not None or request.pattern is not None)
@@ -120,14 +132,18 @@ def heartbeat(
         member_id,
         current.epoch,
         group.heartbeat_interval_ms(out.config),
-        current.assigned if is_full or has_changed else None,
+        current.assigned if is_full_request or has_changed else None,
     )
 
 
 def _get_or_create_group(
     groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: Outbox
 ) -> ConsumerGroup:
-    """Return the consumer group. A joining member creates it, or converts a classic group."""
+    """Return the consumer group that a heartbeat names. Raises KafkaError.
+
+    A joining member creates the group if the id is unused or belongs to an empty classic group. A classic group with
+    members is converted, and its members stay (see `migration`).
+    """
     existing = groups.get(request.group_id)
     if isinstance(existing, ConsumerGroup):
         return existing
@@ -143,27 +159,37 @@ def _get_or_create_group(
     return group
 
 
-def _admit(group: ConsumerGroup, member_id: str, instance_id: str | None, out: Outbox) -> None:
-    """Let a joining static member replace its previous incarnation. Any known member may rejoin with epoch 0."""
-    old_id = group.static_members.get(instance_id or "")
-    if old_id is None:
+def _take_over_static_member(
+    group: ConsumerGroup, member_id: str, instance_id: str | None, out: Outbox
+) -> None:
+    """If a joining client has the instance id of an existing member, give it that member's place and partitions.
+
+    The existing member must have announced its restart with epoch -2. Otherwise a client with another member id is a second
+    process with the same instance id, and gets UNRELEASED_INSTANCE_ID. A known member may always rejoin with epoch 0.
+    """
+    previous_id = group.static_members.get(instance_id or "")
+    if previous_id is None:
         return
-    # A classic static member does not announce that it leaves.
-    if group.members[old_id].classic is None and group.current(old_id).epoch != STATIC_LEAVE_EPOCH:
-        if old_id == member_id:
+    # The classic protocol has no way to announce a restart, so a classic member can always be replaced.
+    if group.members[previous_id].classic is None and group.current(previous_id).epoch != STATIC_LEAVE_EPOCH:
+        if previous_id == member_id:
             return  # the same process, which was fenced or has missed the response to its join
         raise KafkaError(
             ErrorCode.UNRELEASED_INSTANCE_ID,
             f"Static member {member_id} with instance id {instance_id} cannot join the group because the instance id "
-            f"is owned by {old_id} member.",
+            f"is owned by {previous_id} member.",
         )
-    if member_id != old_id and member_id in group.members:
+    if member_id != previous_id and member_id in group.members:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"MemberId {member_id} belongs to another member.")
-    membership.replace_static_member(group, old_id, member_id, out)
+    membership.replace_static_member(group, previous_id, member_id, out)
 
 
 def _check_epoch(current: Current, request: ConsumerHeartbeatRequest) -> None:
-    """Accept the member's epoch, or its previous epoch if the member has only missed the response with the new one."""
+    """Raise KafkaError(FENCED_MEMBER_EPOCH) if the request's epoch shows that the member's view is outdated.
+
+    A fenced member must give up all its partitions. That is unnecessary if it has merely missed the response with its new
+    epoch, so the previous epoch is accepted in that case.
+    """
     epoch = request.member_epoch
     if epoch == current.epoch or _has_missed_response(current, request):
         return
@@ -205,14 +231,15 @@ def _update_subscription(
     )
     membership.update_member(group, member_id, new, out)
     patterns.refresh_if_outdated(group, request.may_describe, out)
-    # The refresh is rate-limited by the age of the stored results. Dropping the old result first would let a member bypass
-    # that limit by changing its pattern.
+    # This must follow the refresh, which is rate-limited by the age of the stored results. If the old result were dropped
+    # first, a member could bypass that limit by changing its pattern.
     patterns.drop_if_unused(group, old.pattern, out)
     names_changed = new.topic_names is not old.topic_names and new.topic_names != old.topic_names
     pattern_changed = new.pattern != old.pattern
     # A pattern that is not resolved yet increases the epoch when its result arrives.
     is_resolved = not new.pattern or new.pattern in group.resolved
     has_new_topics = names_changed or (pattern_changed and is_resolved)
+    # A new group has epoch 0, and needs its first target even if the member subscribes to nothing yet.
     group.update_epoch(out, bump=group.epoch == 0 or has_new_topics)
     return names_changed or pattern_changed
 
@@ -220,13 +247,18 @@ def _update_subscription(
 def _leave(
     groups: GroupRegistry, group: ConsumerGroup, request: ConsumerHeartbeatRequest, out: Outbox
 ) -> MutableBody:
+    """Remove a member (epoch -1), or keep a static member's partitions for its restart (epoch -2).
+
+    In the second case the session timer keeps running, and removes the member if it does not return in time.
+    """
     member_id = request.member_id
     group.require_member(member_id, request.instance_id)
     if request.member_epoch == LEAVE_EPOCH:
         membership.remove_members(groups, group, [member_id], "it has left", out)
     else:
         current = group.current(member_id)
-        # The next incarnation starts at epoch 0, and owns these partitions from its start.
+        # Each partition is stored with the epoch since which the member owns it, and commits are checked against that. The
+        # restarted process begins at epoch 0, so it must count as the owner from then on.
         assigned: Owned = {
             topic_id: dict.fromkeys(partitions, JOIN_EPOCH)
             for topic_id, partitions in current.assigned.items()

@@ -1,4 +1,18 @@
-"""The steps that members of both protocols share in a consumer group: joining, reconciling, timing out and leaving.
+"""Adds, updates and removes the members of a consumer group, and runs their timers.
+
+A consumer group can have members of two protocols. `heartbeat` serves those that send ConsumerGroupHeartbeat (KIP-848), and
+`classic_members` serves those that still send JoinGroup. Both use the steps in this module.
+
+A member that fails must not keep its partitions forever, so it has up to four timers. Each removes the member if it fires:
+
+| timer | protocol | the member must | within its |
+|---|---|---|---|
+| `SESSION` | both | send a heartbeat | session timeout |
+| `REVOKE` | consumer | report that it has given up the partitions that were taken from it | rebalance timeout |
+| `JOIN` | classic | send JoinGroup after it was told to rejoin | rebalance timeout |
+| `SYNC` | classic | send SyncGroup after its JoinGroup | rebalance timeout |
+
+The key of such a timer is (kind, group id, member id). Timers are not stored, so `start_timers` recreates them on loading.
 
 Source: Kafka 4.2, `GroupMetadataManager`.
 """
@@ -22,8 +36,8 @@ SESSION = "consumer-session"
 REVOKE = "consumer-revoke"
 JOIN = "consumer-join"
 SYNC = "consumer-sync"
-#: The timers of a member, each with the reason for which it removes the member.
-_TIMEOUTS = {
+#: For each kind of member timer, the reason that is logged when it removes the member.
+_REMOVAL_REASONS = {
     SESSION: "its session expired",
     REVOKE: "it did not revoke its partitions within the rebalance timeout",
     JOIN: "it did not rejoin within the rebalance timeout",
@@ -32,14 +46,17 @@ _TIMEOUTS = {
 
 
 def renew_session(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
-    """Restart a member's session timer."""
+    """Restart a member's session timer. A classic member chose its own timeout, and all others have the group's."""
     classic = group.members[member_id].classic
     timeout_ms = group.session_timeout_ms(out.config) if classic is None else classic.session_timeout_ms
     out.arm((SESSION, group.group_id, member_id), timeout_ms)
 
 
 def start_timers(group: ConsumerGroup, member_ids: Iterable[str], out: Outbox) -> None:
-    """Start the timers of members that were loaded, converted or restored."""
+    """Start the timers of members that have none, and skip any id that is not in the group.
+
+    This is needed after the group was loaded or converted from a classic group, and after a removal was undone.
+    """
     for member_id in member_ids:
         if member_id in group.members:
             renew_session(group, member_id, out)
@@ -50,29 +67,33 @@ def start_timers(group: ConsumerGroup, member_ids: Iterable[str], out: Outbox) -
 def stop_timers(group: ConsumerGroup, member_ids: Collection[str], out: Outbox) -> None:
     """Cancel the timers of members that this input removes. They start again if the removal is not written."""
     for member_id in member_ids:
-        for kind in _TIMEOUTS:
+        for kind in _REMOVAL_REASONS:
             out.cancel((kind, group.group_id, member_id))
     out.when_failed(lambda _, out: start_timers(group, member_ids, out))
 
 
 def _rebalance_timeout_ms(group: ConsumerGroup, member_id: str) -> int:
+    """Return a member's rebalance timeout, or 0 if it is negative, as the default of `Member` is."""
     return max(group.members[member_id].rebalance_timeout_ms, 0)
 
 
 def on_timer(groups: GroupRegistry, group: ConsumerGroup, key: TimerKey, out: Outbox) -> None:
-    """Handle a timer with the group's id. Timers of an earlier classic group with that id are ignored."""
+    """Handle an expired timer of this group: continue a long computation, or remove a member that missed a deadline.
+
+    A timer of any other kind was set by a classic group that had this id before, and is ignored.
+    """
     kind = key[0]
     if kind == target.ASSIGN:
         target.continue_target(group, out)
     elif kind == patterns.RESOLVE:
         patterns.continue_resolving(group, out)
-    elif kind in _TIMEOUTS:
+    elif kind in _REMOVAL_REASONS:
         member_id = key[2]
         if member_id not in group.members:
             return
         if kind == REVOKE and group.current(member_id).state is not MemberState.UNREVOKED_PARTITIONS:
             return  # the member has nothing left to revoke
-        remove_members(groups, group, [member_id], _TIMEOUTS[kind], out)
+        remove_members(groups, group, [member_id], _REMOVAL_REASONS[kind], out)
 
 
 def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
@@ -86,7 +107,10 @@ def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
 
 
 def replace_static_member(group: ConsumerGroup, old_id: str, new_id: str, out: Outbox) -> None:
-    """Give a static member's subscription and partitions to its new incarnation, without a new group epoch."""
+    """Move a static member's subscription and partitions from its old member id to the id of its restarted process.
+
+    The group epoch does not change, so the other members notice nothing. The member's own epoch starts again at 0.
+    """
     member = group.members[old_id]
     current = group.current(old_id)
     assignment = group.targets.get(old_id, {})
@@ -111,7 +135,11 @@ def update_member(group: ConsumerGroup, member_id: str, member: Member, out: Out
 def reconcile(
     group: ConsumerGroup, member_id: str, reported: Assignment | None, out: Outbox, *, resubscribed: bool
 ) -> None:
-    """Move a member towards its target, and limit the time that it has to revoke partitions."""
+    """Move a member one step towards its target assignment, store the result, and set or cancel its `REVOKE` timer.
+
+    `reported` has the partitions that the member says it owns, or is None if the request left them out. `resubscribed` says
+    whether the request has changed the member's subscription. `reconciliation` decides the step.
+    """
     current = reconciliation.reconcile(group, member_id, reported, resubscribed=resubscribed)
     changed = current != group.current(member_id)
     if changed:
@@ -120,13 +148,18 @@ def reconcile(
     if current.state is not MemberState.UNREVOKED_PARTITIONS:
         out.cancel(key)
     elif group.members[member_id].classic is None and (changed or not out.is_armed(key)):
+        # A heartbeat that changes nothing must not extend the deadline. Classic members have `JOIN` and `SYNC` instead.
         out.arm(key, _rebalance_timeout_ms(group, member_id))
 
 
 def remove_members(
     groups: GroupRegistry, group: ConsumerGroup, member_ids: Collection[str], reason: str, out: Outbox
 ) -> None:
-    """Remove members, which frees their partitions. The group becomes classic if only classic members remain."""
+    """Remove members, and increase the group epoch so that their partitions are assigned to others.
+
+    If only classic members remain, the group is converted to a classic group instead, where that is allowed. `reason`
+    completes a log message after the word "because".
+    """
     out.note(f"group {quoted(group.group_id)}: removing member {quoted_all(member_ids)}, because {reason}")
     if migration.may_downgrade(group, member_ids, out):
         stop_timers(group, list(group.members), out)
@@ -143,5 +176,6 @@ def remove_members(
 
 
 def _write_removal(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    """Append and apply the tombstones of a member's three records."""
     for part in (Part.CURRENT, Part.TARGET, Part.MEMBER):
         group.write(part, member_id, None, out)

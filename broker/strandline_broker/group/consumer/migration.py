@@ -1,12 +1,22 @@
-"""Converts a classic group with members into a consumer group, and back.
+"""Converts a running classic group into a consumer group (an *upgrade*), and back (a *downgrade*).
 
-A group is upgraded when the first member that uses ConsumerGroupHeartbeat joins, and downgraded when the last one is gone.
-The generation becomes the group epoch and the reverse, so classic members can keep committing. One batch holds the
-tombstones of the old group and the records of the new one.
+This lets an application change its group protocol with a rolling restart. The group is upgraded when the first member that
+uses ConsumerGroupHeartbeat joins, and downgraded when the last such member is gone. In between, `classic_members` serves
+the members that still use the classic protocol.
 
-An upgrade builds three records per member, which takes too long for one input if the group is large. `UpgradeDraft` builds
-them in slices while the classic group keeps running. The joining member gets COORDINATOR_LOAD_IN_PROGRESS meanwhile, and
-its retry completes the upgrade.
+The classic generation becomes the epoch of the group and of its members, and a downgrade turns the group epoch into the
+generation. Classic members can therefore keep committing with the number that they know. The tombstones of the old group
+and the records of the new one are in one batch, so a crash leaves one group or the other.
+
+An upgrade builds three records per member. For a large group that would block the event loop, so the work is split into
+*slices* of a few milliseconds:
+
+1. The heartbeat of the joining member calls `upgrade`, which converts the first slice of members into an `UpgradeDraft`.
+   For a small group that is all, and the upgrade completes at once.
+2. Otherwise the member gets COORDINATOR_LOAD_IN_PROGRESS. The `UPGRADE` timer converts the other slices, while the classic
+   group keeps running.
+3. The member retries. `upgrade` converts the members that have changed meanwhile, and replaces the group.
+4. If no retry arrives, the `DROP_DRAFT` timer discards the draft.
 
 Source: Kafka 4.2, `ConsumerGroup.fromClassicGroup`, `ClassicGroup.fromConsumerGroup`.
 """
@@ -32,13 +42,16 @@ from strandline_broker.group.modern.slices import SLICE_WORK
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.registry import GroupRegistry
 
+# The kinds of this module's timers. Their keys are (kind, group id).
 UPGRADE = "upgrade"
 DROP_DRAFT = "drop-upgrade-draft"
 #: How long a draft waits for the joining member's retry.
 _DRAFT_LIFETIME_MS = 30_000
-# Work, in the units of `slices`, to convert one member, and each topic in its assignment.
+# The estimated cost of converting one member, and of each topic in its assignment. One unit is about a microsecond, and a
+# slice ends after `SLICE_WORK` units.
 _MEMBER_WORK = 50
 _TOPIC_WORK = 4
+#: The three records of a member: its metadata, its target assignment and its current assignment.
 _MEMBER_PARTS = (Part.MEMBER, Part.TARGET, Part.CURRENT)
 
 
@@ -57,8 +70,9 @@ class UpgradeDraft:
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         self.group = ConsumerGroup(group_id, cluster)
-        # Both dictionaries are keyed by member id.
+        # By member id, the encoded (key, value) records that `upgrade` will append.
         self.records: dict[str, list[tuple[bytes, bytes | None]]] = {}
+        # By member id, what those records were built from.
         self._sources: dict[str, _Source] = {}
 
     def catch_up(self, classic: ClassicGroup) -> bool:
@@ -72,33 +86,36 @@ class UpgradeDraft:
             for part in _MEMBER_PARTS:
                 self.group.apply(part, member_id, None)
         work = 0
-        for member_id, old in classic.members.items():
+        for member_id, classic_member in classic.members.items():
             # This is a plain tuple with the fields of `_Source`, because every slice compares it for every member.
             source = (
                 classic.generation,
-                old.protocols,
-                old.assignment,
-                old.rebalance_timeout_ms,
-                old.session_timeout_ms,
+                classic_member.protocols,
+                classic_member.assignment,
+                classic_member.rebalance_timeout_ms,
+                classic_member.session_timeout_ms,
             )
             if self._sources.get(member_id) == source:
                 continue
             if work >= SLICE_WORK:
                 return False
-            work += self._put(classic, old)
+            work += self._convert_and_store(classic, classic_member)
             self._sources[member_id] = _Source(*source)
         return True
 
-    def _put(self, classic: ClassicGroup, old: classic_group.Member) -> int:
-        """Add or replace a member, and return the work that this took."""
-        member, assignment = _convert(self.group.cluster, classic, old)
+    def _convert_and_store(self, classic: ClassicGroup, classic_member: classic_group.Member) -> int:
+        """Add a member to the draft or replace it there, and return the units of work that this took.
+
+        The member's classic assignment becomes both its target and its current assignment, so no partition moves.
+        """
+        member, assignment = _to_consumer_member(self.group.cluster, classic, classic_member)
         epoch = classic.generation
         owned = {topic_id: dict.fromkeys(sorted(indexes), epoch) for topic_id, indexes in assignment.items()}
-        records = self.records[old.member_id] = []
+        records = self.records[classic_member.member_id] = []
         values = member, assignment, Current(epoch, epoch, assigned=owned)
         for part, value in zip(_MEMBER_PARTS, values, strict=True):
-            records.append(self.group.encode(part, old.member_id, value))
-            self.group.apply(part, old.member_id, value)
+            records.append(self.group.encode(part, classic_member.member_id, value))
+            self.group.apply(part, classic_member.member_id, value)
         assignment_work = sum(_TOPIC_WORK + len(indexes) // 2 for indexes in assignment.values())
         return _MEMBER_WORK + len(member.topic_names) + assignment_work
 
@@ -118,9 +135,10 @@ def continue_upgrade(classic: ClassicGroup, out: Outbox) -> None:
 
 
 def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> ConsumerGroup:
-    """Replace a classic group that has members.
+    """Replace a classic group that has members with a consumer group, and return the new group.
 
-    Raises KafkaError GROUP_ID_NOT_FOUND if that is not possible, and COORDINATOR_LOAD_IN_PROGRESS if it needs more slices.
+    The caller starts the members' timers. Raises KafkaError GROUP_ID_NOT_FOUND if the group cannot be upgraded, and
+    COORDINATOR_LOAD_IN_PROGRESS if the draft needs more slices, in which case the client retries.
     """
     if out.config.consumer_migration_policy not in ("bidirectional", "upgrade"):
         raise _cannot_upgrade(classic, "online upgrade is disabled")
@@ -146,8 +164,9 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
     for member_id in classic.members:
         for key, value in draft.records[member_id]:
             out.record(key, value)
-    # No classic leader will complete an unfinished assignment. Without the topics' hash, this heartbeat increases the group
-    # epoch even if it changes no subscription, as when a static member restarts.
+    # If the classic group was in a rebalance or left partitions unassigned, no leader will finish that work now, so the
+    # group needs a new target. A hash of 0 looks like a change of the subscribed topics. The current heartbeat therefore
+    # increases the group epoch even if it changes no subscription, as when a static member restarts.
     is_finished = classic.state is GroupState.STABLE and group.is_fully_assigned
     metadata_hash = groups.cluster.hash_of(group.subscribed_topics) if is_finished else 0
     group.write(Part.EPOCH, "", GroupEpoch(epoch, metadata_hash), out)
@@ -168,17 +187,17 @@ def _fail_parked_requests(classic: ClassicGroup, out: Outbox) -> None:
             classic_protocol.renew_session(classic, member, out)
 
 
-def _convert(
-    cluster: ClusterMetadata, classic: ClassicGroup, old: classic_group.Member
+def _to_consumer_member(
+    cluster: ClusterMetadata, classic: ClassicGroup, classic_member: classic_group.Member
 ) -> tuple[Member, Assignment]:
     """Return a classic member as a member of a consumer group, with its partitions. Raises KafkaError."""
     # The member's first protocol is the fallback, because a group has no protocol before its first generation, and a
     # rejoining member may have dropped the group's protocol.
-    _, preferred_metadata = old.protocols[0]
-    metadata = dict(old.protocols).get(classic.protocol_name or "", preferred_metadata)
+    _, preferred_metadata = classic_member.protocols[0]
+    metadata = dict(classic_member.protocols).get(classic.protocol_name or "", preferred_metadata)
     try:
         subscription = embedded.decode_subscription(metadata, cluster)
-        assignment, has_user_data = embedded.decode_assignment(old.assignment, cluster)
+        assignment, has_user_data = embedded.decode_assignment(classic_member.assignment, cluster)
     except DecodeError as error:
         raise _cannot_upgrade(classic, "the embedded consumer protocol is malformed") from error
     if has_user_data:
@@ -187,13 +206,13 @@ def _convert(
             "an unsupported custom assignor is in use. Switch to a default assignor before the upgrade",
         )
     member = Member(
-        instance_id=old.group_instance_id,
+        instance_id=classic_member.group_instance_id,
         rack_id=subscription.rack_id,
-        client_id=old.client_id,
-        client_host=old.client_host,
+        client_id=classic_member.client_id,
+        client_host=classic_member.client_host,
         topic_names=subscription.topics,
-        rebalance_timeout_ms=old.rebalance_timeout_ms,
-        classic=ClassicMetadata(old.session_timeout_ms, old.protocols),
+        rebalance_timeout_ms=classic_member.rebalance_timeout_ms,
+        classic=ClassicMetadata(classic_member.session_timeout_ms, classic_member.protocols),
     )
     return member, assignment
 
@@ -206,7 +225,11 @@ def _cannot_upgrade(classic: ClassicGroup, reason: str) -> KafkaError:
 
 
 def may_downgrade(group: ConsumerGroup, leaving: Collection[str], out: Outbox) -> bool:
-    """Whether the group can become a classic group once the `leaving` members are gone."""
+    """Whether the group can become a classic group once the `leaving` members are gone.
+
+    At least one member must remain, all remaining members must be classic, and they must fit the size limit of classic
+    groups. The migration policy must allow it, and a downgrade of about this size must not have failed before.
+    """
     remaining = len(group.members) - len(leaving)
     leaving_classic = sum(group.members[member_id].classic is not None for member_id in leaving)
     remaining_classic = group.classic_count - leaving_classic
@@ -220,7 +243,11 @@ def may_downgrade(group: ConsumerGroup, leaving: Collection[str], out: Outbox) -
 def downgrade(
     groups: GroupRegistry, group: ConsumerGroup, leaving: Collection[str], out: Outbox, *, rebalance: bool
 ) -> None:
-    """Replace a group for which `may_downgrade` holds by a classic group without the `leaving` members."""
+    """Replace a consumer group with a classic group that has all its members except the `leaving` ones.
+
+    The caller has checked `may_downgrade` and stopped the members' timers. Each member's target becomes its classic
+    assignment. The caller sets `rebalance` unless the members already have these partitions and none is left over.
+    """
     classic = ClassicGroup(
         group.group_id,
         GroupState.STABLE,
@@ -233,16 +260,18 @@ def downgrade(
             classic.add(_to_classic_member(member_id, member))
     protocol = classic.select_protocol()
     classic.protocol_name = protocol
-    # Decoding every subscription again would take most of the time of a large downgrade.
+    # `compute_subscribed_topics` would decode every subscription again, which is most of the time of a large downgrade.
     subscriptions = {group.members[member_id].topic_names for member_id in classic.members}
     classic.subscribed_topics = frozenset().union(*subscriptions)
-    for new in classic.members.values():
-        target = group.targets.get(new.member_id, {})
-        new.assignment = embedded.encode_assignment(target, new.metadata(protocol), groups.cluster)
-        classic_protocol.renew_session(classic, new, out)
+    for classic_member in classic.members.values():
+        target = group.targets.get(classic_member.member_id, {})
+        classic_member.assignment = embedded.encode_assignment(
+            target, classic_member.metadata(protocol), groups.cluster
+        )
+        classic_protocol.renew_session(classic, classic_member, out)
     groups.replace(classic, out)
     classic.write(classic.assignments(), out)
-    out.when_failed(partial(_limit_downgrades, group, len(classic.members)))
+    out.when_failed(partial(_postpone_oversized_downgrade, group, len(classic.members)))
     out.note(f"group {quoted(group.group_id)}: downgrading to the classic protocol in epoch {group.epoch}")
     if rebalance:
         classic_protocol.prepare_rebalance(classic, "the last member with the consumer protocol is gone", out)
@@ -262,10 +291,13 @@ def _to_classic_member(member_id: str, member: Member) -> classic_group.Member:
     )
 
 
-def _limit_downgrades(group: ConsumerGroup, member_count: int, error: ErrorCode, out: Outbox) -> None:
-    """Keep the consumer group if its downgrade does not fit into one batch, until half of its members are gone.
+def _postpone_oversized_downgrade(
+    group: ConsumerGroup, member_count: int, error: ErrorCode, out: Outbox
+) -> None:
+    """After a downgrade that did not fit into one batch, keep the consumer group until half of its members are gone.
 
-    Otherwise every attempt to remove the departed member would fail in the same way, and it would keep its partitions.
+    The downgrade was part of removing a member, so that removal has failed too. Without this limit, every new attempt would
+    fail in the same way, and the departed member would keep its partitions.
     """
     if error is ErrorCode.UNKNOWN_SERVER_ERROR:  # `response_error` maps MESSAGE_TOO_LARGE to this
         group.max_downgrade_members = member_count // 2

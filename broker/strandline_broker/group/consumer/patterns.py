@@ -1,8 +1,18 @@
-"""Resolves the regular expressions of a group's members to topic names.
+"""Finds the topics that match the regular expressions (*patterns*) to which a consumer group's members subscribe.
 
-Patterns have RE2 syntax and must match the whole name. RE2 needs linear time, whereas Python's `re` can take minutes for
-one name. All patterns of a group are resolved together, in slices, after the heartbeat that found them outdated. The
-result has only topics that the sender of that heartbeat may describe.
+Matching every pattern against every topic is too slow for a heartbeat, so it happens in the background. This is called
+*resolving*, and its results are stored in the group's records:
+
+1. A heartbeat with a new pattern calls `validate`, which rejects invalid and overly costly patterns.
+2. Every heartbeat calls `refresh_if_outdated`, which starts to resolve all patterns of the group if that is needed.
+3. The `RESOLVE` timer calls `continue_resolving` until the work is done. Each call runs one *slice* of a few milliseconds.
+4. The last slice stores the results. If they have changed, it increases the group epoch, which leads to a new assignment.
+
+The results have only topics that ACLs allow the sender of the heartbeat in step 2 to describe.
+
+Patterns have RE2 syntax, as in Kafka, and must match the whole name. They come from clients, so their cost matters. RE2
+matches in linear time, whereas Python's `re` can take minutes for one name. Compiling cannot be split into slices, so
+`validate` limits the constructs that make it slow.
 
 Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handleRegularExpressionsResult`.
 """
@@ -21,17 +31,22 @@ from strandline_broker.group.modern.group import Part
 from strandline_broker.group.modern.slices import Computation, run_slice
 from strandline_broker.group.outbox import Outbox
 
+#: The kind of the timer that runs the next slice. Its key is (kind, group id).
 RESOLVE = "resolve"
 
 #: A group's patterns are resolved at most this often.
 MIN_REFRESH_INTERVAL_MS = 10_000
 #: Limit on the memory of one compiled pattern.
 _MAX_PATTERN_MEMORY_BYTES = 1 << 20
-#: RE2 expands each class such as `\pL` to hundreds of ranges before it applies its memory limit.
+#: The most classes such as `\pL` in one pattern. RE2 expands each to hundreds of ranges before it applies its memory limit.
 MAX_UNICODE_CLASSES = 16
-#: RE2 also expands `x{2,9}` first, and its compile time is quadratic in the number of optional parts.
+#: The most groups and repetitions in one pattern once counts such as `x{2,9}` are written out. RE2 expands those first too,
+#: and its compile time is quadratic in the number of optional parts.
 MAX_EXPANDED_PARTS = 4_000
-_TOKEN = re.compile(
+#: Finds the syntax elements of a pattern that `_count_expanded_parts` needs: parentheses (open, close), the repetitions ?,
+#: * and + (once), and counted repetitions (low, high). Escapes and character classes are matched only so that a parenthesis
+#: or a brace inside them is not taken for syntax.
+_PATTERN_TOKEN = re.compile(
     r"""
       (?P<empty> \\Q\\E | \(\?[a-zA-Z-]*\) )                        # a repetition after these applies to what precedes them
     | \\Q.*?(?:\\E|\Z) | \\x\{[0-9a-fA-F]*\} | \\.                 # escapes
@@ -41,7 +56,8 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-# Work, in the units of `slices`.
+# The estimated cost of matching one name, of checking its ACLs, and of compiling one pattern. One unit is about a
+# microsecond (see `modern.slices`).
 _MATCH_WORK = 4
 _AUTHORIZE_WORK = 5
 _COMPILE_WORK = 50
@@ -73,7 +89,7 @@ def _count_expanded_parts(pattern: str) -> int:
     # The parts of the expression that ends at `operand_end`. A repetition at that position copies them.
     operand_parts = 0
     operand_end = 0
-    for token in _TOKEN.finditer(pattern):
+    for token in _PATTERN_TOKEN.finditer(pattern):
         if token.start() != operand_end:
             operand_parts = 0  # literal characters precede the token
         operand_end = token.end()
@@ -84,6 +100,7 @@ def _count_expanded_parts(pattern: str) -> int:
         elif token["close"] and totals_before_groups:
             operand_parts = total - totals_before_groups.pop()
         elif token["once"] or token["low"]:
+            # The operand is already in the total once. Replace it with its copies, each of which adds one repetition.
             copies = max(int(token["low"] or 1), int(token["high"] or 1))
             expanded_parts = copies * (operand_parts + 1)
             total += expanded_parts - operand_parts
@@ -124,12 +141,16 @@ def drop_if_unused(group: ConsumerGroup, pattern: str, out: Outbox) -> None:
 
 
 def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool], out: Outbox) -> None:
-    """Start to resolve the group's patterns if one is new, topics or ACLs have changed, or the results are old."""
+    """Start to resolve the group's patterns if one is new, topics or ACLs have changed, or the results are old.
+
+    Nothing starts while a computation is running, or within `MIN_REFRESH_INTERVAL_MS` of the last one. A later heartbeat
+    then tries again. `may_describe` tells whether the sender of this heartbeat may see a topic.
+    """
     if not group.patterns or group.resolving is not None:
         return
     last = _last_resolution(group)
     if last is not None:
-        # The clock of the previous coordinator may have been ahead.
+        # The timestamp may come from a previous coordinator whose clock was ahead. A negative age would block the refresh.
         age_ms = abs(out.now_ms - last.timestamp_ms)
         is_current = (
             group.patterns.keys() == last.patterns
@@ -160,7 +181,7 @@ def _resolution_of(results: dict[str, Resolved]) -> Resolution:
 def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
     """Run the next slice, and store the results after the last one. The `RESOLVE` timer calls this."""
     computation = group.resolving
-    # A computation that raises an exception is dropped, so that a later heartbeat starts a new one.
+    # Detach the computation while it runs. If it raises an exception, a later heartbeat can then start a new one.
     group.resolving = None
     if computation is None:
         return
@@ -170,7 +191,7 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
         out.arm((RESOLVE, group.group_id), 0)
         return
     group.oversized_result = None
-    out.when_failed(partial(_delay_if_oversized, group, results))
+    out.when_failed(partial(_remember_if_oversized, group, results))
     needs_new_epoch = may_strand_partitions(group)
     for pattern, resolved in results.items():
         if pattern not in group.patterns:
@@ -180,21 +201,26 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
         if resolved.topics != previous_topics:
             needs_new_epoch = True
         group.write(Part.PATTERN, pattern, resolved, out)
+    # The same names may match as before, but a topic may have been recreated or have gained partitions.
     if not needs_new_epoch:
         needs_new_epoch = group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
     group.update_epoch(out, bump=needs_new_epoch)
 
 
 def may_strand_partitions(group: ConsumerGroup) -> bool:
-    """Whether a member with an unresolved pattern may have topics of its previous pattern in its target.
+    """Whether partitions may be left without a consumer unless the group epoch increases when the patterns are resolved.
 
-    The member revokes those partitions at once. Other members get them only with a new group epoch, which is therefore
-    needed even if the new pattern matches nothing.
+    Suppose that a member changes its pattern from "orders-.*" to one that matches nothing. The member gives up the orders
+    topics at once, but the target assignment still reserves their partitions for it. The result for the new pattern is
+    empty, which does not look like a change. Other subscribers of those topics would then never get the partitions.
+
+    So this returns True if a member with an unresolved pattern may have a topic in its target that it does not name.
     """
     if not group.has_unresolved_pattern:
         return False
     if group.epoch > group.assignment_epoch:
-        # A running computation may use the previous pattern. One that has not started will use the new pattern.
+        # A new target is due anyway. If its computation is already running, it may use the previous pattern. If it has not
+        # started, it will use the new one.
         return group.target_update is not None
     for member_id, member in group.members.items():
         if member.pattern and member.pattern not in group.resolved:
@@ -204,7 +230,7 @@ def may_strand_partitions(group: ConsumerGroup) -> bool:
     return False
 
 
-def _delay_if_oversized(
+def _remember_if_oversized(
     group: ConsumerGroup, results: dict[str, Resolved], error: ErrorCode, out: Outbox
 ) -> None:
     """Treat results that do not fit into one batch as current, so that the next heartbeat does not compute them again."""
@@ -219,6 +245,11 @@ def _delay_if_oversized(
 def _resolve(
     group: ConsumerGroup, may_describe: Callable[[str], bool], now_ms: int
 ) -> Computation[dict[str, Resolved]]:
+    """Match all patterns of the group against all topics, and return the results by pattern.
+
+    This generator yields the cost of each step, so that `run_slice` can pause it. Topics and members may change during a
+    pause, so it iterates over copies of the names and the patterns.
+    """
     version, names = group.cluster.pattern_version, list(group.cluster.by_name)
     results = {}
     for pattern in list(group.patterns):
