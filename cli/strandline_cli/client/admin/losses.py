@@ -8,7 +8,7 @@ There are three kinds of such records:
 
 Kafka's protocol has no request for these counts, so Strandline's brokers report them as configs of the group, through
 DescribeConfigs. A config with the bare key shows that the broker reports this count, and further configs have the count
-of each partition. For example, `strandline.lost.orders-0=12` means that 12 records of orders-0 were lost. The
+of each partition. For example, "strandline.lost.orders-0=12" means that 12 records of orders-0 were lost. The
 coordinator has all counts of a consumer group. The counts of a share group are spread over the brokers that have led
 its partitions.
 

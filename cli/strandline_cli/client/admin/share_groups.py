@@ -99,7 +99,7 @@ def dropped_records(
     """Return how many records a group has dropped in each partition since the partition's leader started.
 
     Kafka's protocol has no request for these counts, so a Strandline leader reports each as a config of the group, such
-    as `strandline.dropped.orders-0`. A partition is omitted if its count cannot be read: if the broker is not
+    as "strandline.dropped.orders-0". A partition is omitted if its count cannot be read: if the broker is not
     Strandline, a leader is unavailable, or the user lacks the permission DescribeConfigs on the group.
     """
     counts: dict[Partition, int] = {}
