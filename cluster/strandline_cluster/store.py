@@ -1,8 +1,20 @@
-"""The contract of the cluster store, which holds all cluster metadata.
+"""The interface of the cluster store, the database that holds all cluster metadata.
 
-`SqliteStore` (embedded) and `KubernetesStore` implement it, and `tests/harness/cluster/store_contract.py` tests both.
-Objects are Kubernetes-shaped JSON values (`model.Object`). A store keeps copies, so callers own both their arguments and
-the results.
+Brokers and the operator coordinate through small objects, such as the brokers' Leases and the state of each topic's
+partitions. On Kubernetes, the API server stores these objects (`KubernetesStore`). Without Kubernetes, one SQLite file does
+(`SqliteStore`). All other code uses the `ClusterStore` protocol of this module, and
+`tests/harness/cluster/store_contract.py` checks that both implementations behave alike.
+
+An object is a JSON value in Kubernetes' shape (`model.Object`), and is identified by its kind and name. A store keeps its
+own copies, so a caller may modify its arguments and the results afterwards.
+
+The store has no locks. A writer uses compare-and-swap instead:
+
+1. The writer reads the object and decides what to change.
+2. It calls `ClusterStore.patch_if` with the change, and with a *test* for each field on which the decision relied. A test
+   is the field's path and the value that the writer read.
+3. If another writer has changed a tested field, the store writes nothing and raises `Conflict`. The writer then starts
+   again at step 1, which `retry_on_conflict` automates.
 
 These rules apply to every operation:
 
@@ -26,13 +38,17 @@ from strandline_cluster.model import Object
 
 _Result = TypeVar("_Result")
 
-# (JSON pointer, expected value). None matches null and also a last reference token that does not exist.
 Test = tuple[str, Any]
-# One JSON patch operation (RFC 6902): {"op": "add" | "replace" | "remove" | "test", "path": ..., "value": ...}
+"""A condition of a write: a JSON pointer and the value that is expected there, such as `("/spec/replicas", 3)`.
+
+An expected None matches null. It also matches a missing field, provided that the field's parent exists.
+"""
 Operation = dict[str, Any]
+"""One JSON patch operation (RFC 6902), such as `{"op": "replace", "path": "/spec/replicas", "value": 5}`."""
 Subresource = Literal["status"]
-# (key, value)
+"""A part of an object that Kubernetes writes separately from the rest. Only the status is used here."""
 Label = tuple[str, str]
+"""The key and the value of a Kubernetes label."""
 
 
 class StoreError(Exception):
@@ -44,7 +60,10 @@ class NotFound(StoreError):  # noqa: N818 - named like the API server's reasons
 
 
 class AlreadyExists(StoreError):  # noqa: N818 - named like the API server's reasons
-    """`create`: an object of that kind and name exists, perhaps one whose deletion waits for finalizers."""
+    """`create` found an object of that kind and name.
+
+    This includes an object that was deleted, but still exists because its finalizers have not been removed.
+    """
 
 
 class Difference(NamedTuple):
@@ -79,17 +98,24 @@ class Invalid(StoreError):  # noqa: N818 - named like the API server's reasons
 
 
 class Gone(StoreError):  # noqa: N818 - named like the API server's reasons
-    """`watch`: the history after that version is no longer kept. List again and compare."""
+    """The store no longer has the changes after the version from which a watch should start.
+
+    The caller must list the objects again, and compare them with its own copies to find out what it has missed.
+    """
 
 
 class Unavailable(StoreError):  # noqa: N818 - named like the API server's reasons
-    """The store is unreachable or overloaded.
+    """The store is unreachable or overloaded, or it denied the request.
 
-    The outcome of a write is unknown. Retry later, with jitter. If `denied` is set, nothing was written, because a
-    permission is missing or a policy forbids the write, and an administrator must intervene.
+    The outcome of a write is unknown, unless `denied` is set. Retry later, with jitter. `retry_after_s` is the delay that
+    the server asked for, or None if it named none.
     """
 
     denied = False
+    """Set by a subclass if a permission is missing or a policy forbids the write.
+
+    Nothing was written in that case, and retries fail until an administrator intervenes.
+    """
 
     def __init__(self, message: str, *, retry_after_s: float | None = None) -> None:
         super().__init__(message)
@@ -106,13 +132,11 @@ class EventType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change.
-
-    `object` is the state after it; for DELETED the last state, with the version of the deletion.
-    """
+    """One change of one object, as a watch delivers it."""
 
     type: EventType
     object: Object
+    """The object after the change. For DELETED, this is its last state, with the version of the deletion."""
 
     @property
     def version(self) -> str:
@@ -208,14 +232,19 @@ class ClusterStore(Protocol):
 
 @runtime_checkable
 class PagedStore(Protocol):
-    """A `ClusterStore` that receives its lists in pages."""
+    """An optional capability of a `ClusterStore` that receives its lists in pages.
+
+    The JSON of a large cluster needs much memory, and parsing it all at once would block the event loop. A caller that only
+    needs the parsed objects checks for this protocol with `isinstance`, and prefers `list_converted` to `list`.
+    """
 
     async def list_converted(
         self, kind: str, convert: Callable[[Object], _Result]
     ) -> tuple[list[_Result], str]:
-        """Like `ClusterStore.list`, but convert each object on arrival, and let other tasks run in between.
+        """Like `ClusterStore.list`, but return the result of `convert` for each object.
 
-        The objects are never all in memory. A list may restart, so `convert` must have no effects.
+        Objects are converted as they arrive, so their JSON is never all in memory, and other tasks can run in between. The
+        list may have to start again and convert an object twice, so `convert` must have no side effects.
         """
         ...
 
@@ -227,9 +256,11 @@ async def retry_on_conflict(
     attempts: int = 10,
     backoff: Backoff | None = None,
 ) -> _Result:
-    """Run a read-modify-write `attempt`, retrying while other writers win the race, and return its result.
+    """Call `attempt` until no other writer interferes with it, at most `attempts` times, and return its result.
 
-    `changed` lists the errors that indicate a concurrent change. The error of the last attempt propagates to the caller.
+    `attempt` must read, decide and write, so that each retry starts from the current state. `changed` lists the errors that
+    mean that another writer was faster. For example, a caller that creates a missing object adds AlreadyExists. Any other
+    error, and any error of the last attempt, propagates. Without `backoff`, retries follow immediately.
     """
     for _ in range(attempts - 1):
         try:

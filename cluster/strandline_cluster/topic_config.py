@@ -3,8 +3,12 @@
 `TABLE` declares each config once, for the operator (Topic admission), the broker (CreateTopics, IncrementalAlterConfigs,
 DescribeConfigs) and the validation rules of the CRDs. The descriptions are our own.
 
-Values are strings everywhere, as in Kafka's protocol, and `parse_value` converts one to its Python type. A `PartitionSet`
-stores the result of `validate`, which has only the configs that were set, in canonical form. `effective` adds the defaults.
+Values are strings everywhere, as in Kafka's protocol. A user may spell one value in many ways, so `validate` converts it to
+its *canonical form*, the one spelling that is stored and compared. Three functions cover most uses:
+
+    validate({"retention.ms": "12h"})          {"retention.ms": "43200000"}, which a `PartitionSet` stores
+    effective({"retention.ms": "43200000"})    the same, plus the default of every config that is not set
+    parse_value("retention.ms", "43200000")    43200000, as a Python value
 
 An integer may be written as `604800000`, `604800000.0` or `6.048e+08`, which is how Helm renders it. Depending on the key's
 suffix, a case-insensitive unit may follow:
@@ -33,14 +37,19 @@ from typing import Any
 from strandline_cluster.mirroring import MIRROR_PROMOTED, MIRROR_SOURCE, SOURCE_PATTERN
 
 Value = bool | int | float | str | tuple[str, ...]
+"""A parsed config value. A list is a tuple of its items."""
 LONG_MAX = (1 << 63) - 1
 _INT_MAX = (1 << 31) - 1
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}", re.ASCII)
+# A number in floating-point notation, such as `6.048e+08`. It is accepted as an integer if it has no fraction.
 _WHOLE_FLOAT = re.compile(r"[+-]?[0-9]{1,20}(\.[0-9]{0,20})?(e[+-]?[0-9]{1,2})?", re.ASCII)
 _FLOAT = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?", re.ASCII)
+# A partition and a broker id, such as `0:2`.
 _THROTTLED_REPLICA = re.compile(r"[0-9]+:[0-9]+", re.ASCII)
+# A number and its unit, such as `1.5h`. The value `1h30m` has two such parts.
 _WITH_UNIT = re.compile(r"([0-9]{1,18}(?:[.][0-9]{1,9})?)([a-z]+)", re.ASCII)
-_MAX_PARTS = 4
+# One part for each unit that can be combined, as in `1h2m3s4ms`.
+_MAX_DURATION_PARTS = 4
 # Special values of `local.retention.*`. The first is also valid for `retention.*`.
 _UNLIMITED = -1
 _SAME_AS_TOTAL = -2
@@ -56,7 +65,11 @@ class InvalidTopicConfig(ValueError):  # noqa: N818 - named after Kafka's INVALI
 
 
 class Unit(Enum):
-    """The dimension of an integer config, with its lower-case unit suffixes and the advice to give for invalid input."""
+    """What an integer config measures, which decides the suffixes that its values may have.
+
+    Each member has two attributes. `factors` maps each lower-case suffix to its number of milliseconds or bytes. `advice`
+    completes the error message "write ..." for an invalid value.
+    """
 
     NOTHING = (dict[str, int](), "a whole number")
     TIME = (
@@ -82,7 +95,10 @@ class Unit(Enum):
 
 
 def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
-    """Parse an integer with an optional unit, rounding fractions up. Raises ValueError with advice for the user."""
+    """Parse an integer that is written plainly (`1500`), as a float (`1.5e3`) or with suffixes of `unit` (`1.5s`).
+
+    With a suffix, a fraction of a millisecond or of a byte is rounded up. Raises ValueError with advice for the user.
+    """
     word = text.strip().lower().replace(" ", "")
     if _INTEGER.fullmatch(word):
         return int(word)
@@ -93,6 +109,7 @@ def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
         if number.denominator == 1:
             return int(number)
     parts = _WITH_UNIT.findall(word)
+    # `findall` skips text that does not match, such as the sign in `-5s`, so check that the parts cover the whole word.
     is_fully_matched = "".join(digits + suffix for digits, suffix in parts) == word
     if not is_fully_matched or not _are_valid_suffixes([suffix for _, suffix in parts], unit):
         raise ValueError(f"write {unit.advice}")
@@ -106,7 +123,7 @@ def _are_valid_suffixes(suffixes: list[str], unit: Unit) -> bool:
     if len(suffixes) == 1:
         return True
     # As in Go and Kubernetes durations, days and weeks cannot be combined with other units.
-    return unit is Unit.TIME and len(suffixes) <= _MAX_PARTS and {"d", "w"}.isdisjoint(suffixes)
+    return unit is Unit.TIME and len(suffixes) <= _MAX_DURATION_PARTS and {"d", "w"}.isdisjoint(suffixes)
 
 
 def config_strings(values: Mapping[str, Any] | None) -> dict[str, str]:
@@ -144,6 +161,7 @@ class TopicConfig:
     default: str
     """Kafka's default as a string."""
     documentation: str
+    """The description for users."""
     broker_synonyms: tuple[str, ...] = ()
     """The broker-level keys that set the default for all topics, most specific first."""
     minimum: float | None = None
@@ -151,26 +169,34 @@ class TopicConfig:
     also_valid: int | None = None
     """A value that is accepted although it is outside `minimum` and `maximum`."""
     choices: tuple[str, ...] = ()
+    """The valid values of a string, or of each item of a list. Empty if any value is valid."""
     supported: bool = True
     """False if a value is validated and reported but has no effect. The documentation then explains why."""
     internal: bool = False
+    """Whether the config exists only for tests. `effective` adds no default for it."""
     sensitive: bool = False
-    """No topic config is sensitive."""
+    """Whether the value is a secret that must not be shown. This is false for every topic config."""
     per_topic: bool = False
-    """Whether the config has no cluster-wide default, and is described only where it is set."""
+    """Whether the config makes sense only for a single topic, such as the source of a mirrored topic.
+
+    Such a config has no cluster-wide default, and is described only for the topics that set it.
+    """
     pattern: tuple[str, str] | None = None
-    """A regular expression for a string that is not empty, and the advice to give if it does not match."""
+    """A regular expression that a string must match unless it is empty, and the advice to give if it does not match."""
 
     def parse(self, text: str) -> Value:
         """Return the typed value of `text`. Raises InvalidTopicConfig if the value is invalid."""
         stripped = text.strip()
         value = _PARSERS[self.type](self, stripped)
+        # In Python a bool is also an int, but it has no range to check.
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             self._check_range(stripped, value)
         elif self.choices and not isinstance(value, bool):
             self._check_choices(value)
-        elif self.pattern and stripped and not re.fullmatch(self.pattern[0], stripped):
-            raise self.invalid_value(stripped, f"write {self.pattern[1]}")
+        elif self.pattern and stripped:
+            expression, advice = self.pattern
+            if not re.fullmatch(expression, stripped):
+                raise self.invalid_value(stripped, f"write {advice}")
         return value
 
     def normalise(self, text: str) -> str:
@@ -226,6 +252,7 @@ def _parse_double(config: TopicConfig, text: str) -> Value:
 
 
 def _parse_list(config: TopicConfig, text: str) -> Value:
+    """Split a comma-separated list. Repeated items are dropped, and the order is kept."""
     if not text:
         return ()
     items = tuple(dict.fromkeys(item.strip() for item in text.split(",")))
@@ -591,6 +618,7 @@ TOPIC_CONFIGS: Mapping[str, TopicConfig] = {config.name: config for config in TA
 """Every topic configuration by name, in alphabetical order."""
 
 
+# Kafka's defaults, from which `effective` starts.
 _DEFAULTS = {
     name: config.default
     for name, config in TOPIC_CONFIGS.items()
@@ -603,7 +631,10 @@ _BROKER_NAMES = {synonym: config.name for config in TABLE for synonym in config.
 
 
 def suggest(name: str, known: Iterable[str]) -> str:
-    """Return ` (did you mean X?)` for a misspelt key, or an empty string; `retentionMs` is `retention.ms`."""
+    """Return ` (did you mean X?)` for the error about an unknown `name`, or an empty string if no known key is similar.
+
+    Case and separators are ignored, so `retentionMs` finds `retention.ms`.
+    """
     by_letters = {_letters(key): key for key in known}
     close = difflib.get_close_matches(_letters(name), by_letters, n=1, cutoff=0.75)
     return f" (did you mean {by_letters[close[0]]}?)" if close else ""
@@ -616,7 +647,7 @@ def _letters(name: str) -> str:
 
 def parse_value(name: str, text: str) -> Value:
     """Return the typed value of one configuration; raises InvalidTopicConfig (unknown name, bad value)."""
-    return _config(name).parse(text)
+    return _definition_of(name).parse(text)
 
 
 def validate(
@@ -632,7 +663,7 @@ def validate(
     """
     checked: dict[str, str] = {}
     for name, text in configs.items():
-        checked[name] = _config(name).normalise(text)
+        checked[name] = _definition_of(name).normalise(text)
     _check_combinations(effective(checked, defaults), tiering=tiering)
     return checked
 
@@ -640,7 +671,10 @@ def validate(
 def usable(
     configs: Mapping[str, str], *, defaults: Mapping[str, str] | None = None, tiering: bool = False
 ) -> dict[str, str]:
-    """Like `validate`, but skip invalid configs, so that one invalid default does not disable the others."""
+    """Like `validate`, but drop the invalid configs instead of raising, so that one mistake does not disable the others.
+
+    If two configs contradict each other, the one that comes first in `configs` is kept.
+    """
     try:
         return validate(configs, defaults=defaults, tiering=tiering)
     except InvalidTopicConfig:
@@ -668,7 +702,8 @@ def is_compacted(configs: Mapping[str, str]) -> bool:
     return "compact" in configs.get("cleanup.policy", "delete").split(",")
 
 
-def _config(name: str) -> TopicConfig:
+def _definition_of(name: str) -> TopicConfig:
+    """Return the definition of a config. Raises InvalidTopicConfig for an unknown name, with a suggestion if possible."""
     config = TOPIC_CONFIGS.get(name)
     if config is None:
         topic_level_name = _BROKER_NAMES.get(name)
@@ -678,10 +713,12 @@ def _config(name: str) -> TopicConfig:
 
 
 def _check_combinations(values: Mapping[str, str], *, tiering: bool) -> None:
-    low, high = int(values["min.compaction.lag.ms"]), int(values["max.compaction.lag.ms"])
-    if low > high:
+    """Reject values that are valid alone but contradict each other. `values` must include the defaults."""
+    min_lag_ms = int(values["min.compaction.lag.ms"])
+    max_lag_ms = int(values["max.compaction.lag.ms"])
+    if min_lag_ms > max_lag_ms:
         raise InvalidTopicConfig(
-            f"conflict topic config setting min.compaction.lag.ms ({low}) > max.compaction.lag.ms ({high})"
+            f"conflict topic config setting min.compaction.lag.ms ({min_lag_ms}) > max.compaction.lag.ms ({max_lag_ms})"
         )
     if values["remote.storage.enable"] != "true":
         return
@@ -690,12 +727,17 @@ def _check_combinations(values: Mapping[str, str], *, tiering: bool) -> None:
             "remote.storage.enable=true needs a bucket: tiered storage is not configured for this cluster."
         )
     if is_compacted(values):
-        return  # `local.retention.*` does not apply
+        return  # a compacted topic stays on the volumes in full, so `local.retention.*` does not apply
     for unit in ("bytes", "ms"):
         _check_local_retention(values, unit)
 
 
 def _check_local_retention(values: Mapping[str, str], unit: str) -> None:
+    """Check a tiered topic's retention on local disks against its total retention. `unit` is "bytes" or "ms".
+
+    The local records are a part of all records, so the local retention cannot be the longer one. If uploads are disabled,
+    both must be equal, because a record that left the disks early would not be in the bucket either.
+    """
     name, total_name = f"local.retention.{unit}", f"retention.{unit}"
     local, total = int(values[name]), int(values[total_name])
     if local == _SAME_AS_TOTAL:

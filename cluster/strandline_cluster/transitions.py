@@ -1,14 +1,27 @@
-"""The legal transitions of partitions and PartitionSets: ISR changes, elections, reassignments and configs. Pure.
+"""Every legal change of a partition's state: ISR changes, elections, reassignments and configs. This module does no I/O.
 
-Each function takes a frozen state and some observations, and returns the next state. If nothing changes, it returns the
-same object. Otherwise `partition_epoch`, or a PartitionSet's `topic_epoch`, is higher. Store the result with `patches`,
-which tests the original epochs, so that only one of two concurrent decisions succeeds.
+Both the controller and a partition's leader change its state, and neither may lose an acknowledged record. They therefore
+share these functions. Each takes a frozen state and some observations, and returns the next state. If nothing changes, it
+returns the same object. Otherwise `partition_epoch`, or a PartitionSet's `topic_epoch`, is higher. The caller stores the
+result with `patches`, which tests the original epochs, so that only one of two concurrent decisions succeeds.
 
-**Rules.** The first functions are the predicates that protect acknowledged records. Removing any of them allows a short
-trace that loses such a record (design sections 3.2 to 3.4). Transitions call them through a `Rules` value, so that the
-model checker can replace one rule with a constant and verify that it finds that trace. All other callers use `RULES`.
-`live` maps the ids of live brokers to the details in their Leases. The *effective* minimum ISR is `min.insync.replicas`,
-capped at the partition's replication factor.
+**Terms.**
+
+- The *ISR* is the set of in-sync replicas. Its *effective* minimum size is `min.insync.replicas`, capped at the partition's
+  replication factor. Below that size, the high watermark does not advance.
+- The *ELR* is the set of eligible leader replicas (KIP-966). They left the ISR while the high watermark could not advance,
+  so they still have every acknowledged record and may be elected.
+- A broker's *log generation* is a number that changes whenever its volume may have lost records. The ISR and the ELR list
+  (broker, generation) pairs. A log is *intact* if its broker still has the listed generation, and otherwise *replaced*.
+- An *incarnation* is one run of a broker's process. A restart changes it, even if the log is intact.
+- A *draining* broker is shutting down or cannot write to its disk, so partitions should stop depending on it.
+- The *bucket* is the object storage to which leaders upload records. A partition is *recovering* while the bucket may have
+  records that its leader lacks.
+- A PartitionSet, or *slice*, is the stored object with the state of up to `SLICE_SIZE` partitions of one topic.
+
+**Rules.** The first functions are the predicates that protect acknowledged records. Without any one of them, a short
+sequence of failures loses such a record (design sections 3.2 to 3.4). Transitions call them through a `Rules` value, so
+that the model checker can disable one rule and verify that it finds that sequence. All other callers use `RULES`.
 
 **In-sync replicas.** The controller fences dead brokers. The leader shrinks and grows the ISR, and steps down. A replica
 moves between these states:
@@ -60,21 +73,25 @@ from strandline_cluster.model import (
 )
 
 Live = Mapping[int, BrokerIdentity]
+"""The brokers that are alive, by id, each with the details from its Lease."""
 LOST_GENERATION = 1 << 53
-"""The generation of a last ISR member whose log has lost records. No broker has it, so the entry elects no leader."""
+"""A log generation that no broker can have, because real ones are lower.
+
+The ISR must never be empty. If its last member loses records, `disqualify` lists that member with this generation, so that
+the entry stays but no longer makes the broker eligible.
+"""
 
 
 class FollowerProgress(NamedTuple):
-    """A leader's record of a follower's last fetch.
-
-    `fetched_epoch` is the leader epoch of that fetch, or -1 if there was none. `log_end` is the follower's log end offset
-    at that time, or its synced offset if the cluster has `flush: Fsync`.
-    """
+    """What a leader knows about a follower from its last fetch, and uses to decide whether it may join the ISR."""
 
     broker_id: int
     generation: int
+    """The log generation with which the follower fetched."""
     fetched_epoch: int
+    """The leader epoch of that fetch, or -1 if the follower has not fetched."""
     log_end: int
+    """The follower's log end offset at that time. With `flush: Fsync`, only records that are on its disk count."""
 
 
 def effective_min_isr(min_isr: int, state: PartitionState) -> int:
@@ -160,9 +177,11 @@ def has_caught_up(follower: FollowerProgress, high_watermark: int, epoch_start: 
 def high_watermark_replicas(
     confirmed: Iterable[ReplicaRef], attempted: Iterable[Iterable[ReplicaRef]]
 ) -> frozenset[ReplicaRef]:
-    """Return the replicas that must have a record before the high watermark passes it: the union of all possible ISRs.
+    """Return the replicas that must have a record before the high watermark passes it.
 
-    An ISR change with an unknown outcome may or may not be stored, so only replicas outside both ISRs can be ignored.
+    `confirmed` is the ISR that the leader knows to be stored. `attempted` holds the ISRs that it has tried to write without
+    learning the outcome. Any of them may be the stored one, from which the controller elects the next leader. The high
+    watermark must therefore wait for the members of all of them.
     """
     return frozenset(confirmed).union(*attempted)
 
@@ -177,7 +196,7 @@ def may_advance_high_watermark(confirmed: Collection[ReplicaRef], min_isr: int) 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The safety predicates that the transitions use."""
+    """The safety predicates that the transitions call. Only tests replace them, to show that each one is necessary."""
 
     generation_matches: Callable[[ReplicaRef, Live], bool] = generation_matches
     needs_new_epoch: Callable[[PartitionState, int, str], bool] = needs_new_epoch
@@ -204,15 +223,15 @@ def with_isr(
     `min_isr` is the topic's setting. The replicas in `lost` have lost records and are excluded from the ELR. Both lists are
     kept in replica order, so that equal sets give equal states.
     """
-    by_broker = {ref.broker_id: ref for ref in members}
-    isr = tuple(by_broker[broker_id] for broker_id in state.replicas if broker_id in by_broker)
+    new_members = {ref.broker_id: ref for ref in members}
+    isr = tuple(new_members[broker_id] for broker_id in state.replicas if broker_id in new_members)
     elr: tuple[ReplicaRef, ...] = ()
     if rules.keeps_former_members(len(isr), effective_min_isr(min_isr, state)):
-        former = {ref.broker_id: ref for ref in (*state.elr, *state.isr) if ref not in lost}
+        former_members = {ref.broker_id: ref for ref in (*state.elr, *state.isr) if ref not in lost}
         elr = tuple(
-            former[broker_id]
+            former_members[broker_id]
             for broker_id in state.replicas
-            if broker_id in former and broker_id not in by_broker
+            if broker_id in former_members and broker_id not in new_members
         )
     if isr == state.isr and elr == state.elr:
         return state
@@ -229,7 +248,7 @@ def replaced_logs(state: PartitionState, live: Live, rules: Rules = RULES) -> li
 
 
 def depose(state: PartitionState) -> PartitionState:
-    """Return the partition without a leader, in a new epoch."""
+    """Return the partition without a leader, in a new leader epoch. The ISR and the ELR do not change."""
     return replace(
         state,
         leader=NO_LEADER,
@@ -250,6 +269,7 @@ def step_down(state: PartitionState, *, live: Live, min_isr: int, rules: Rules =
     if not any(rules.generation_matches(ref, live) for ref in others):
         return depose(state)
     without_leader = with_isr(state, others, min_isr=min_isr, rules=rules)
+    # Both steps have raised the partition epoch, but they are stored as one change, so it must rise only once.
     return replace(depose(without_leader), partition_epoch=state.partition_epoch + 1)
 
 
@@ -311,8 +331,8 @@ def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> t
     ]
     if not leaving:
         return ()
-    spare_members = max(0, len(state.isr) - effective_min_isr(min_isr, state))
-    return tuple(leaving[:spare_members])
+    members_above_minimum = max(0, len(state.isr) - effective_min_isr(min_isr, state))
+    return tuple(leaving[:members_above_minimum])
 
 
 def is_available_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
@@ -370,12 +390,16 @@ def grow_isr(
 
 
 def supersede_writes(state: PartitionState) -> PartitionState:
-    """Raise only the partition epoch, so that the store rejects every delayed write that was based on `state`."""
+    """Raise only the partition epoch, so that the store rejects every delayed write that was based on `state`.
+
+    A leader uses this when it has attempted an ISR change with an unknown outcome and no longer wants that change. Once
+    this state is stored, the attempt cannot succeed, and the high watermark need not wait for the attempted ISR.
+    """
     return replace(state, partition_epoch=state.partition_epoch + 1)
 
 
 class ElectionResult(StrEnum):
-    """The outcome of an election. ELIGIBLE and all later values warrant an Event."""
+    """The outcome of an election. The first two are routine, and the others deserve a Kubernetes Event."""
 
     UNCHANGED = "Unchanged"
     IN_SYNC = "InSync"  # an ISR member leads
@@ -420,16 +444,23 @@ def elect(
 
     Candidates are tried in this order, and in replica order within each group:
 
-    - ISR members with the recorded log generation.
-    - ELR members with the recorded log generation.
-    - A sole ISR member that may have lost records, if that risk was accepted (`may_lead_after_data_loss`).
-    - Any replica, if the topic sets `unclean.leader.election.enable` or the partition is being restored from the bucket (it
-      is recovering and has neither ISR nor ELR).
+    1. ISR members with an intact log.
+    2. ELR members with an intact log.
+    3. A sole ISR member that may have lost records, if the user has accepted that risk (`may_lead_after_data_loss`).
+    4. Any replica, if unclean elections are allowed or the partition is being restored from the bucket.
 
-    A draining leader hands over to an ISR member that is not draining, and keeps leading if there is none. `prefer_first`
-    moves leadership to the first replica if it is in sync (Kafka's preferred election). `replaced` lists further brokers
-    whose logs are known to be replaced, which an unclean election tries last. `tierable` means that the bucket may have
-    records of the topic, so an election that may lose records marks the partition as `recovering`.
+    Without a candidate, the partition goes offline. A draining leader hands over to an ISR member that is not draining, and
+    keeps leading if there is none.
+
+    The options are:
+
+    - `unclean_allowed`: the topic sets `unclean.leader.election.enable`.
+    - `flush_replicated`: the cluster acknowledges records that are only in memory (`flush: Replicated`).
+    - `prefer_first`: move leadership to the first replica if it is in sync, as in Kafka's preferred election.
+    - `replaced`: brokers whose logs were replaced, but which `state` no longer lists because `fence` has just removed them.
+      An unclean election prefers other brokers.
+    - `tierable`: the bucket may have records of the topic, so an election in group 3 or 4 marks the partition as
+      recovering.
     """
     election = _elect_in_sync(state, live, rules, prefer_first=prefer_first)
     if election is not None:
@@ -439,14 +470,15 @@ def elect(
         leader = next((broker for broker in eligible if not broker.draining), eligible[0])
         # The last ISR members stay eligible, because the high watermark has not advanced without them.
         lost = replaced_logs(state, live, rules)
-        alone = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
-        return Election(_led_by(alone, leader, rules, base=state), ElectionResult.ELIGIBLE)
+        only_leader_in_sync = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
+        return Election(_led_by(only_leader_in_sync, leader, rules, base=state), ElectionResult.ELIGIBLE)
     if may_lead_after_data_loss(state, effective_min_isr(min_isr, state), flush_replicated=flush_replicated):
         sole = live.get(state.isr[0].broker_id)
         if sole is not None:
             return Election(
                 _with_sole_leader(state, sole, rules, tierable=tierable), ElectionResult.POSSIBLE_LOSS
             )
+    # A restore from the bucket creates a partition without an ISR. Its records are in the bucket, so any replica may lead.
     is_restored = state.recovering and not (state.isr or state.elr)
     if unclean_allowed or is_restored:
         candidates = _unclean_candidates(state, live, replaced, rules)
@@ -504,8 +536,9 @@ def react(
 ) -> Election:
     """Respond to a change of the live brokers by applying `fence` and then `elect` as one change.
 
-    A new leader starts without the draining ISR members that it does not need (`removable_followers`, ADR 0007). It would
-    remove them immediately anyway, and its commits would depend on them until that write was stored.
+    The options are those of `elect`. If the election starts a new leader epoch, draining followers also leave the ISR, as
+    far as its minimum size allows (`removable_followers`, ADR 0007). The new leader would remove them at once anyway, but
+    until that second write was stored, producers would wait for brokers that are about to stop.
     """
     fenced = fence(state, live=live, min_isr=min_isr, rules=rules)
     election = elect(
@@ -530,10 +563,11 @@ def react(
 
 
 def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> PartitionState:
-    """Clear `recovering`. Only the leader of the current epoch can do so, and other callers get the same state back.
+    """Clear `recovering`, because the log of the leader `broker_id` now agrees with the bucket.
 
-    That leader must have confirmed a manifest of its own in this epoch, or know that the bucket has no data of the
-    partition (design section 7.3).
+    Before it calls this, the leader must have written its own manifest (the bucket's index of the partition's segments) in
+    `leader_epoch`, or know that the bucket has no data of the partition (design section 7.3). If another leader or epoch
+    has taken over meanwhile, that work no longer counts, and the same state is returned.
     """
     if not state.recovering or (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
         return state
@@ -543,10 +577,13 @@ def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> Pa
 def renew_epoch(
     state: PartitionState, *, broker_id: int, leader_epoch: int, above: int, recovering: bool
 ) -> PartitionState:
-    """Give the same leader incarnation a new epoch that is also higher than `above`, an epoch used in the bucket.
+    """Give the current leader a new leader epoch, without an election.
 
-    Only the leader of `leader_epoch` can do so, and other callers get the same state back. `recovering` means that the
-    bucket may have records that this leader lacks.
+    A leader needs this when it may no longer write to the bucket in its epoch, for example because it has found objects of
+    a higher epoch there. The new epoch is higher than both the current one and `above`, an epoch that was used in the
+    bucket. `recovering` means that the bucket may have records that this leader lacks.
+
+    The same state is returned unless `broker_id` still leads in `leader_epoch`.
     """
     if (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
         return state
@@ -559,7 +596,10 @@ def renew_epoch(
 
 
 def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules = RULES) -> PartitionState:
-    """Return the partition led by a live ISR member that is not draining, or the same state for any other broker."""
+    """Make `successor` the leader. The former leader stays in the ISR.
+
+    The same state is returned unless `successor` is a live ISR member with an intact log that is not draining.
+    """
     for broker in _candidates(state, state.isr, live, rules):
         if broker.broker_id == successor and not broker.draining:
             return _led_by(state, broker, rules)
@@ -569,9 +609,10 @@ def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules
 def yield_leadership(
     state: PartitionState, successor: int, *, live: Live, min_isr: int, rules: Rules = RULES
 ) -> PartitionState:
-    """Return the partition led by a live ISR member that has a longer log than the leader, even if that member drains.
+    """Make `successor` the leader, because the caller has found that its log is longer than the current leader's.
 
-    The leader leaves the ISR, so that it is not elected again before it has caught up.
+    Unlike in `hand_over`, the successor may be draining, and the former leader leaves the ISR, so that it is not elected
+    again before it has caught up. The same state is returned unless `successor` is a live ISR member with an intact log.
     """
     for broker in _candidates(state, state.isr, live, rules):
         if broker.broker_id == successor:
@@ -586,14 +627,16 @@ def is_eligible(state: PartitionState, ref: ReplicaRef) -> bool:
 
 
 def disqualify(state: PartitionState, broker_id: int, *, min_isr: int) -> PartitionState:
-    """Return the partition in a new epoch in which a broker neither leads nor is eligible, because its log lacks records.
+    """Make a broker ineligible to lead this partition, because its log of the partition lacks records.
 
-    The new epoch is needed even if the broker is not eligible now. It fences the fetches that reported the former log, on
-    which the leader could add the broker to the ISR.
+    The broker leaves the ISR and the ELR, and is deposed if it leads. The leader epoch rises even if the broker was in
+    neither set. The leader may remember a fetch from before the loss, and would add the broker to the ISR on that evidence.
+    In a new epoch, that fetch no longer counts (`fetched_in_epoch`).
     """
     lost = [ref for ref in (*state.isr, *state.elr) if ref.broker_id == broker_id]
     members = [ref for ref in state.isr if ref not in lost]
     if state.isr and not members:
+        # The broker was the last member, and the ISR must not become empty. Keep an entry that cannot be elected.
         members = [ReplicaRef(broker_id, LOST_GENERATION)]
     new = with_isr(state, members, min_isr=min_isr, lost=lost)
     if state.leader == broker_id:
@@ -630,6 +673,7 @@ def _unclean_candidates(
     candidates = [live[broker_id] for broker_id in state.replicas if broker_id in live]
     if original_may_return:
         candidates = [broker for broker in candidates if broker.broker_id not in state.adding]
+    # False sorts before True, so each property moves a broker to the back, and the first one weighs most.
     return sorted(
         candidates,
         key=lambda broker: (
@@ -643,8 +687,10 @@ def _unclean_candidates(
 def _with_sole_leader(
     state: PartitionState, broker: BrokerIdentity, rules: Rules, *, tierable: bool
 ) -> PartitionState:
-    # Clear the ELR, because the other logs may diverge from the one that is now authoritative.
+    """Make `broker` the leader and the only ISR member, in an election that may lose acknowledged records."""
+    # The bucket may have records that the new leader lacks, so the leader must compare its log with the bucket first.
     recovering = state.recovering or tierable
+    # Clear the ELR, because the other logs may diverge from the one that is now authoritative.
     return _led_by(replace(state, isr=(_ref(broker),), elr=(), recovering=recovering), broker, rules)
 
 
@@ -715,6 +761,9 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     Old replicas stay until the new ones are in sync. A replica that an earlier reassignment was adding is dropped
     immediately if the new target omits it, unless it is already in the ISR or ELR. Raises ValueError if the target is empty
     or lists a broker twice.
+
+    For example, a move from the brokers (1, 2, 3) to (4, 1, 2) gives the replicas (4, 1, 2, 3), with 4 in `adding` and 3 in
+    `removing`. The target comes first, so that its first broker becomes the preferred leader.
     """
     if not target or len(set(target)) != len(target):
         raise ValueError(f"a partition needs replicas on different brokers, not {list(target)}")
@@ -730,7 +779,8 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     is_same_move = (replicas, adding, removing) == (state.replicas, state.adding, state.removing)
     if is_same_move and not state.target:
         return state
-    # `previous` is stored only during a move, and only if `original_replicas` could not derive it from the other fields.
+    # A cancellation must restore the original replicas in their original order. Often they are simply the replicas that are
+    # not being added. `previous` is stored only if a move is in progress and that shortcut would be wrong.
     previous = original_replicas(state)
     derived_previous = tuple(broker_id for broker_id in replicas if broker_id not in adding)
     stores_previous = bool(adding or removing) and previous != derived_previous
@@ -768,14 +818,22 @@ def original_replicas(state: PartitionState) -> tuple[int, ...]:
 
 
 def override_factor(state: PartitionState, factor: int) -> PartitionState:
-    """Exempt a partition from its Topic's `spec.replicas` while that is `factor`. A factor of 0 ends the exemption."""
+    """Let a partition keep a number of replicas that differs from its Topic's `spec.replicas`.
+
+    A Kafka client may reassign a partition to more or fewer replicas than the Topic declares, and the controller would
+    normally undo that. `factor` is the declared number at the time of the client's request. The exemption applies until the
+    Topic declares another number (`required_factor`). A `factor` of 0 ends the exemption.
+    """
     if state.overrides_factor == factor:
         return state
     return replace(state, overrides_factor=factor, partition_epoch=state.partition_epoch + 1)
 
 
 def required_factor(state: PartitionState, factor: int | None) -> int | None:
-    """Return the number of replicas that a topic's `factor` requires of a partition, or None if it may keep its own."""
+    """Return the number of replicas that a topic's `factor` requires of a partition, or None if it is exempt.
+
+    A `factor` of None requires no particular number. `override_factor` explains the exemption.
+    """
     return None if state.overrides_factor == factor else factor
 
 
@@ -789,9 +847,9 @@ def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, ru
     target = _moving_to(state)
     in_sync = {ref.broker_id for ref in state.isr if rules.generation_matches(ref, live)}
     running = {broker_id for broker_id in target if broker_id in live and not live[broker_id].draining}
-    has_all_awaited = in_sync.issuperset(running.union(state.adding))
+    are_required_in_sync = in_sync.issuperset(running.union(state.adding))
     target_min_isr = max(1, min(min_isr, len(target)))
-    return has_all_awaited and len(in_sync.intersection(target)) >= target_min_isr
+    return are_required_in_sync and len(in_sync.intersection(target)) >= target_min_isr
 
 
 def advance_reassignment(
@@ -848,11 +906,11 @@ def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, mi
 
 
 def change_config(ps: PartitionSet, config: dict[str, str], *, rules: Rules = RULES) -> PartitionSet:
-    """Return the slice with a new effective config.
+    """Return the slice with a new effective config. Raises ValueError if `min.insync.replicas` is not a number.
 
-    If the ISR meets a lowered `min.insync.replicas`, the same write clears the ELR. That is necessary because the leader
-    may advance the high watermark past former members as soon as it sees the lower minimum. Raises ValueError if the
-    setting is not a number.
+    Lowering `min.insync.replicas` can end the eligibility of the ELR. Suppose that the ISR has one member and the minimum
+    drops from 2 to 1. The leader advances the high watermark as soon as it sees the new config, and the ELR members then
+    lack acknowledged records. The ELR is therefore cleared in the same write.
     """
     if config == ps.config:
         return ps
@@ -866,7 +924,7 @@ def change_config(ps: PartitionSet, config: dict[str, str], *, rules: Rules = RU
 
 
 def mark_deleting(ps: PartitionSet, since: str) -> PartitionSet:
-    """Hide the topic from clients; `since` (RFC 3339) starts its grace period."""
+    """Hide a deleted topic from clients. It can be undeleted during a grace period, which starts at `since` (RFC 3339)."""
     if ps.deleting:
         return ps
     return replace(ps, deleting=True, deleting_since=since, topic_epoch=ps.topic_epoch + 1)

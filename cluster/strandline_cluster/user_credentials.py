@@ -1,18 +1,24 @@
-"""The SCRAM credentials of a Cluster's users, in one Secret that its brokers and the operator share.
+"""Reads and changes the SCRAM credentials of a Cluster's users, which are all stored in one Kubernetes Secret.
 
-The stored keys are not enough to authenticate, but they allow offline password guessing and impersonation of a broker. They
-are therefore kept in a Secret that only the Cluster's brokers and the operator may read, by name. The Secret has no
-ownerReference, because users created by Kafka clients are stored nowhere else. Like topics, they must survive the
-accidental deletion of the Cluster object.
+Users have two origins. The operator derives credentials from User objects, and brokers store those that Kafka clients
+create through the admin API. Both write with `change_credentials`, and brokers load the result with `read_credentials`.
 
-Each user is one JSON entry, with the mappings of `security.users.ScramCredential`:
+Each user is one JSON entry of the Secret, with a `security.users.ScramCredential` for each mechanism:
 
     user.alice:   {"name": "alice", "source": "<password identity>", "SCRAM-SHA-512": {...}}     from a User object
     client.<id>:  {"name": "bob", "SCRAM-SHA-256": {...}, "SCRAM-SHA-512": {...}}                from a Kafka client
-    salt-secret:  the seed of the fake salts for unknown users, shared by all brokers
+    salt-secret:  random bytes, from which brokers derive a fake salt for an unknown username
 
-A writer notifies the brokers through an annotation on the ClusterState, which they already watch, so no component needs
-permission to list or watch Secrets. Brokers also reread the Secret periodically, in case they miss a notification.
+The fake salt keeps a client from finding out which usernames exist. All brokers must send the same one, so they share its
+seed.
+
+The stored keys are not enough to authenticate, but they allow offline password guessing and impersonation of a broker. Only
+the Cluster's brokers and the operator may therefore read the Secret, and only by its name. Because they do not watch it, a
+writer *notifies* the brokers: it copies the Secret's new version to an annotation on the ClusterState, which they do watch.
+Brokers also reread the Secret periodically, in case a notification is lost.
+
+The Secret has no ownerReference, because users created by Kafka clients are stored nowhere else. Like topics, they must
+survive the accidental deletion of the Cluster object.
 """
 
 from __future__ import annotations
@@ -60,9 +66,9 @@ MAX_BYTES: Final = 900_000
 """Total size of all entries, about 2,000 users. It keeps the Secret below the store's object size limit."""
 # Room above MAX_BYTES for existing users, so that a full Secret does not prevent a password change.
 _RESERVE_BYTES: Final = 100_000
-_SECRET_BYTES: Final = 32
-_NAME: Final = "name"
-_SOURCE: Final = "source"
+_SALT_SECRET_BYTES: Final = 32
+_NAME_FIELD: Final = "name"
+_SOURCE_FIELD: Final = "source"
 
 
 class TooManyUsersError(ValueError):
@@ -71,20 +77,20 @@ class TooManyUsersError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class UserEntry:
-    """One user's credentials, by mechanism.
-
-    For a User resource, `source` identifies the password that they were derived from. It is empty for other users.
-    """
+    """One user's entry in the Secret."""
 
     name: str
+    """The username with which the client authenticates."""
     credentials: Mapping[str, Any] = field(repr=False)
+    """The salt and the keys for each SCRAM mechanism. They are left out of `repr`, so that they reach no log."""
     source: str = ""
+    """For a User object, identifies the password from which the credentials were derived. Empty for other users."""
 
     def encode(self) -> str:
         """Encode the entry as a value of a Secret's `data`."""
-        parts: dict[str, Any] = {_NAME: self.name}
+        parts: dict[str, Any] = {_NAME_FIELD: self.name}
         if self.source:
-            parts[_SOURCE] = self.source
+            parts[_SOURCE_FIELD] = self.source
         parts.update(self.credentials)
         return base64.b64encode(json.dumps(parts, separators=(",", ":")).encode()).decode()
 
@@ -93,7 +99,7 @@ class UserEntry:
         """Decode a value of `data`. Raises ValueError, whose message never quotes the value."""
         try:
             parts = json.loads(base64.b64decode(text, validate=True))
-            name, source = parts.pop(_NAME), parts.pop(_SOURCE, "")
+            name, source = parts.pop(_NAME_FIELD), parts.pop(_SOURCE_FIELD, "")
         except (binascii.Error, ValueError, KeyError, TypeError, AttributeError):
             raise ValueError("not a valid user entry") from None
         if not isinstance(name, str) or not isinstance(source, str):
@@ -113,7 +119,7 @@ def client_key(user: str) -> str:
 
 def new_credentials_secret(cluster: str) -> Object:
     """Return a new Secret with a random salt secret and no users."""
-    salt_secret = base64.b64encode(secrets.token_bytes(_SECRET_BYTES)).decode()
+    salt_secret = base64.b64encode(secrets.token_bytes(_SALT_SECRET_BYTES)).decode()
     return new_secret(
         credentials_secret_name(cluster), {SALT_SECRET: salt_secret}, labels={LABEL_CLUSTER: cluster}
     )
@@ -133,8 +139,11 @@ def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
 
 
 def free_bytes(entries: Mapping[str, UserEntry]) -> int:
-    """Return the room that these entries leave for new users. It is negative if they use the reserve."""
-    salt_bytes = len(SALT_SECRET) + len(base64.b64encode(bytes(_SECRET_BYTES)))
+    """Return how many bytes a Secret with these entries has left for new users.
+
+    The result can be negative, because changes of existing users may take the Secret above `MAX_BYTES`.
+    """
+    salt_bytes = len(SALT_SECRET) + len(base64.b64encode(bytes(_SALT_SECRET_BYTES)))
     return MAX_BYTES - salt_bytes - sum(len(key) + len(entry.encode()) for key, entry in entries.items())
 
 
@@ -152,9 +161,12 @@ async def change_credentials(
     cluster: str,
     decide: Callable[[Mapping[str, UserEntry]], Mapping[str, UserEntry | None]],
 ) -> bool:
-    """Pass the current entries to `decide`, write the changes that it returns, and notify the brokers.
+    """Add, replace or remove users in one atomic write, and notify the brokers. Return whether any entry changed.
 
-    A value of None removes an entry. `decide` is called again after a conflict. Returns whether anything was written.
+    `decide` receives the current entries by key, and returns only the changes: a new entry for a key, or None to remove the
+    key. If another writer changes the Secret meanwhile, `decide` is called again with the new entries. A missing Secret is
+    created first.
+
     Raises the errors of `decide`, TooManyUsersError, Conflict if every attempt conflicts, Unavailable, Invalid.
     """
 
@@ -166,7 +178,7 @@ async def change_credentials(
         except NotFound:
             obj = await store.create(SECRET, new_credentials_secret(cluster))
         data = obj.get("data") or {}
-        operations = _operations(data, decide(entries_of(data)))
+        operations = _patch_operations(data, decide(entries_of(data)))
         if not operations:
             return ""
         metadata = obj["metadata"]
@@ -175,17 +187,19 @@ async def change_credentials(
         stored = await store.patch_if(SECRET, name, uid=metadata["uid"], tests=tests, operations=operations)
         return str(stored["metadata"]["resourceVersion"])
 
+    # NotFound and AlreadyExists also mean a lost race: another writer deleted or created the Secret after our read.
     version = await retry_on_conflict(attempt, changed=(Conflict, NotFound, AlreadyExists))
     if version:
         await _notify_brokers(store, cluster, version)
     return bool(version)
 
 
-def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]) -> list[Operation]:
+def _patch_operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]) -> list[Operation]:
     """Return the patch operations that apply `changes` to a Secret's `data`. Raises TooManyUsersError."""
     operations: list[Operation] = []
-    total_bytes = sum(map(len, data.values())) + sum(map(len, data))
-    has_larger_entry = adds_user = False
+    total_bytes = sum(len(key) + len(text) for key, text in data.items())
+    has_larger_entry = False
+    adds_user = False
     for key, entry in changes.items():
         path = pointer("data", key)
         if entry is None:
@@ -200,19 +214,22 @@ def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]
             total_bytes += added_bytes
             has_larger_entry |= added_bytes > 0
             adds_user |= key not in data
+    # Existing users may grow into the reserve, but new users may not. A change in which no entry grows is always allowed,
+    # so that users can be removed from a Secret that is above the limit.
     limit_bytes = MAX_BYTES if adds_user else MAX_BYTES + _RESERVE_BYTES
     if has_larger_entry and total_bytes > limit_bytes:
         raise TooManyUsersError("the cluster has reached its limit of users; delete unused users")
     if operations and not data:
-        # The Secret was emptied, and the API server omits an empty `data`.
+        # The API server omits `data` from an empty Secret, and a patch cannot add a key to a map that does not exist.
         operations.insert(0, {"op": "add", "path": "/data", "value": {}})
     return operations
 
 
 async def announce_credentials(store: ClusterStore, cluster: str) -> None:
-    """Notify the brokers of the Secret's current version, unless that has been done. Raises StoreError.
+    """Notify the brokers of the Secret's current version, unless they were already notified of it. Raises StoreError.
 
-    `change_credentials` does not notify them if the response to its write is lost, or if the notification fails.
+    The operator calls this to make up for a missing notification. `change_credentials` sends none if the response to its
+    write is lost, and does not retry one that fails. Nothing happens if the Secret or the ClusterState does not exist.
     """
     with contextlib.suppress(NotFound):
         secret = await store.get(SECRET, credentials_secret_name(cluster))

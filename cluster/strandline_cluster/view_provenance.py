@@ -1,7 +1,17 @@
-"""What a view saves besides its objects, so that an older or lost store can be rebuilt from it (design section 11.5). Pure.
+"""What a broker saves with its view, so that the cluster store can be rebuilt from it. This module does no I/O.
 
-A *lost* object has disappeared from the store although Strandline never deletes it in that state. Brokers stop using it,
-but keep its last version, because the deletion of a namespace would otherwise empty every saved view.
+Each broker keeps a copy of the cluster's objects, its *view*, and saves it on its volume. If the store is restored from an
+old backup or loses objects, the brokers write their copies back (design sections 11.5 and 11.9). That needs two things
+besides the current objects, and `Provenance` holds both:
+
+- The view's *position*: how far it has followed the store, and whether it has stopped following (is *frozen*). The
+  positions of all brokers show which view is the newest.
+- The *lost* objects. An object is lost if it disappears from the store although Strandline never deletes it in that state.
+  For example, deleting the namespace removes the PartitionSets (*slices*) of topics that are in use. Brokers stop using a
+  lost object, but keep its last version. Otherwise every view would follow the deletion, and no copy would be left.
+
+A saved view consists of a full copy, followed by appended changes. `ClusterCache` includes the results of `encode_position`
+and `encode_lost` in them, and passes them to `load` when it reads them again.
 """
 
 from __future__ import annotations
@@ -15,19 +25,27 @@ import orjson
 from strandline_cluster.model import ACCESS_RULES, NO_LEADER, PARTITION_SET, FrozenView
 from strandline_cluster.model.lost_slices import LostSlice
 
+# The number of lost objects that are kept of each kind.
 _MAX_LOST_OBJECTS: Final = 50_000
 
 
 class _LostObject(NamedTuple):
+    """The last version of a lost PartitionSet or AccessRules object."""
+
     encoded: bytes
-    # None for AccessRules.
+    """The object's JSON."""
     topic_id: UUID | None
-    # None unless this is a slice that clients could use.
+    """The topic of a slice, or None for AccessRules."""
     served: LostSlice | None
+    """The description of a slice whose partitions clients could use. None for other slices and for AccessRules."""
 
 
 def has_never_run(spec: Mapping[str, Any]) -> bool:
-    """Return whether a PartitionSet is as a restore from the bucket created it. Another attempt may delete it."""
+    """Return whether the `spec` of a PartitionSet is still as a restore from the bucket created it.
+
+    Such partitions are recovering and have never had a leader, so no client has used them. A repeated restore may delete
+    the slice, and its disappearance is therefore not reported as a loss.
+    """
     return all(
         state.get("recovering")
         and state.get("leader", NO_LEADER) == NO_LEADER
@@ -50,14 +68,20 @@ class Provenance:
 
     def __init__(self) -> None:
         self.versions: dict[str, int] = {}
-        """The resource version up to which the view has each kind."""
+        """For each kind, the store's resource version up to which the view has applied all changes."""
         self.frozen: FrozenView | None = None
+        """What the broker announces about its frozen view, or None while the view follows the store."""
         self.had_format_7 = False
-        """Whether the cluster had format version 7 when the store was last known to be current."""
+        """Whether all brokers supported format version 7 when the store was last known to be current.
+
+        The detection of an older store needs that version. The brokers announce their versions in their Leases, so without
+        this record, a backup with older Leases would turn off the detection of its own restore.
+        """
+        # The lost objects by kind and name. Each inner dict is in the order of loss.
         self._lost: dict[str, dict[str, _LostObject]] = {PARTITION_SET: {}, ACCESS_RULES: {}}
-        # The result of `served_slices`, until the lost objects change.
+        # The cached result of `served_slices`. Every change of the lost objects resets it to None.
         self._served: tuple[LostSlice, ...] | None = None
-        # The ids of the topics that lack slice 0 in that result, by name.
+        # The id of each topic whose slice 0 is in that result, by topic name. It is rebuilt together with `_served`.
         self._lost_topic_ids: dict[str, UUID] = {}
 
     def lost(self, kind: str) -> list[bytes]:
@@ -70,7 +94,11 @@ class Provenance:
         return lost.encoded if lost is not None else None
 
     def served_slices(self) -> tuple[LostSlice, ...]:
-        """Return the lost slices that clients could use, in the order of their loss."""
+        """Return the lost slices that clients could use, in the order of their loss.
+
+        These are the losses that the broker reports. Slices of a deleted topic, or of a restore that has not started, are
+        left out.
+        """
         if self._served is None:
             slices = self._lost[PARTITION_SET].values()
             self._served = tuple(lost.served for lost in slices if lost.served is not None)
@@ -80,13 +108,20 @@ class Provenance:
         return self._served
 
     def lost_topic_id(self, name: str) -> UUID | None:
-        """Return the id of the last topic of this name that has lost its slice 0 while clients could use it."""
+        """Return the id of the topic with this name if its first slice is among `served_slices`, and otherwise None.
+
+        A view has no topic without its first slice, so this tells a lost topic from one that does not exist. If several
+        topics of this name were lost, the result is the id of the last one.
+        """
         if not self.served_slices():  # this call also brings `_lost_topic_ids` up to date
             return None
         return self._lost_topic_ids.get(name)
 
     def keep(self, kind: str, name: str, encoded: bytes, topic_id: UUID | None = None) -> None:
-        """Record a lost object. At the limit, the one that was lost first is dropped."""
+        """Record that an object is lost. `encoded` is the JSON of its last version, and `topic_id` is the topic of a slice.
+
+        Above `_MAX_LOST_OBJECTS`, the object of this kind that was lost first is dropped.
+        """
         objects = self._lost[kind]
         served = _served_slice(encoded) if kind == PARTITION_SET else None
         objects[name] = _LostObject(encoded, topic_id, served)
@@ -106,7 +141,11 @@ class Provenance:
         self._served = None
 
     def forget_purged(self, topic_ids: Collection[UUID]) -> None:
-        """Drop the slices of purged topics. A view may see their deletion before it sees the purge."""
+        """Drop the slices of topics whose data was purged on purpose.
+
+        A purge is recorded on the ClusterState, and watches have no order across kinds. A view may therefore see the slices
+        disappear first, and take them for lost until it sees the purge.
+        """
         slices = self._lost[PARTITION_SET]
         self._lost[PARTITION_SET] = {
             name: lost for name, lost in slices.items() if lost.topic_id not in topic_ids
@@ -120,7 +159,10 @@ class Provenance:
         return orjson.dumps({"versions": self.versions, "frozen": frozen, "hadFormat7": self.had_format_7})
 
     def encode_lost(self) -> dict[str, list[bytes]]:
-        """Return the field `lost` of the saved view. Appended changes need none, because they list their deletions."""
+        """Return the field `lost` of the saved view: the JSON of the lost objects, by kind.
+
+        An appended change needs no such field. It lists the objects that it deletes, from which the losses follow.
+        """
         return {kind: self.lost(kind) for kind in self._lost}
 
     def load(self, saved: Mapping[str, Any]) -> None:

@@ -1,11 +1,19 @@
-"""Parses hand-written YAML and JSON, and reports errors with their line and cause.
+"""Parses hand-written YAML and JSON, and explains mistakes in words that the file's author can act on.
 
-This module reads manifests and a broker's configuration and users files. It accepts byte-order marks, UTF-16 and any line
-endings. It detects common mistakes that the YAML parser would misread or report obscurely: tabs, no-break spaces, Markdown
-fences, Latin-1 and unrendered templates.
+Manifests, a broker's configuration and its users file are all read here. A caller passes the file's bytes to `decode`, and
+the text to `load_documents`. Both raise `TextError`, with a message such as "line 7 is indented with a tab; YAML allows
+only spaces".
 
-Values are interpreted as in `kubectl`: a duplicate key is an error, and dates and times of day are strings. Nesting depth
-and alias expansion are limited. The YAML parser is imported on first use, because a broker may start without it.
+The module adds four things to the YAML parser:
+
+- It accepts what editors produce: byte-order marks, UTF-16 and any line endings.
+- It recognizes common mistakes that the parser would misread or report obscurely: tabs, no-break spaces, Markdown fences,
+  Latin-1 and unrendered templates.
+- It interprets values as `kubectl` does: a duplicate key is an error, and dates and times of day are strings.
+- It limits the depth of nesting and the expansion of aliases, so that a small file cannot exhaust the stack or the memory.
+
+Files may contain passwords, so no message quotes a value. Each function imports the YAML parser itself, so that a broker
+that reads no YAML never loads it.
 """
 
 from __future__ import annotations
@@ -17,6 +25,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 MAX_DEPTH: Final = 100
+"""The deepest nesting of lists and mappings. Parsers recurse for each level."""
 MAX_ALIASED_NODES: Final = 1_000_000
 """Maximum nodes that all aliases together may expand to. A few lines of aliases can expand to billions of values."""
 
@@ -27,13 +36,18 @@ _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
+# Everything that YAML counts as a line break, so that our line numbers agree with the parser's.
 _LINE_BREAK: Final = re.compile("\r\n|[\r\n\x85\u2028\u2029]")
-# Unicode spaces that YAML treats as ordinary characters, and invisible characters.
-_ODD: Final = "\u00a0\u00ad\u1680\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff"
-# Such a character at the start of a scalar, after `key:`, or at the end.
-_ODD_SCALAR: Final = re.compile(rf"[{_ODD}]|[^\s:]+:([{_ODD}])|.*([{_ODD}])\Z", re.DOTALL)
-# Such a character in a line's indentation, or after its `key:`.
-_ODD_LINE: Final = re.compile(rf" *(?:- *)*([{_ODD}])| *(?:- *)*[^\s:'\"#]+:([{_ODD}])")
+# *Odd spaces* look like a space or like nothing, but YAML treats them as ordinary characters. The no-break space in text
+# from a web page is the usual one. This string is the inside of a character class.
+_ODD_SPACES: Final = "\u00a0\u00ad\u1680\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff"
+# An odd space at the start of a scalar, after `key:`, or at the end. One in the middle of a text may be intended.
+_ODD_SCALAR: Final = re.compile(
+    rf"[{_ODD_SPACES}]|[^\s:]+:([{_ODD_SPACES}])|.*([{_ODD_SPACES}])\Z", re.DOTALL
+)
+# An odd space in a line's indentation, or after its `key:`.
+_ODD_LINE: Final = re.compile(rf" *(?:- *)*([{_ODD_SPACES}])| *(?:- *)*[^\s:'\"#]+:([{_ODD_SPACES}])")
+# A character that the YAML specification does not allow in a file.
 _UNPRINTABLE: Final = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 # Patterns of lines that the parser rejects, and the explanation for each.
 _LINE_CAUSES: Final = (
@@ -62,7 +76,11 @@ _PARSER_MESSAGES: Final = (
 
 
 class TextError(ValueError):
-    """The text cannot be parsed. The message gives the line, if known, and quotes only keys, never values."""
+    """The text cannot be parsed. The message may quote keys, but never values.
+
+    `reason` is a sentence without its subject, such as "has a recursive alias". `line` counts from 1, and is 0 if the line
+    is unknown. The message is then only the reason.
+    """
 
     def __init__(self, reason: str, line: int = 0) -> None:
         self.reason = reason
@@ -98,38 +116,45 @@ def _detect_encoding(data: bytes) -> tuple[bytes, str]:
 
 
 def load_documents(text: str, *, quote: bool = True) -> list[Any]:
-    """Return every document of a YAML text, or of JSON. Raises TextError.
+    """Return every document of a YAML text, or every value of a JSON text. Raises TextError.
 
-    With `quote=False`, error messages do not quote keys either.
+    Pass `quote=False` for a file with secrets. Error messages then do not quote keys either, because a typing mistake can
+    turn a password into a key.
     """
     if text.lstrip()[:1] in ("{", "["):
         try:
-            return _load_json(text, quote=quote)
+            return _load_json_values(text, quote=quote)
         except json.JSONDecodeError:
             pass  # it may be YAML in flow style
     import yaml
 
     try:
-        if re.search(f"[{_ODD}]", text):
+        if re.search(f"[{_ODD_SPACES}]", text):
             _reject_odd_spaces(text)
         _check_size(text)
-        return list(yaml.load_all(text, _loader(quote)))
+        return list(yaml.load_all(text, _loader_class(quote)))
     except yaml.MarkedYAMLError as error:
         raise _explain(text, error) from None
     except yaml.YAMLError:
+        # This error has no line. The parser raises it for a forbidden character, so search for that character.
         unprintable = _UNPRINTABLE.search(text)
         if unprintable is None:
             raise TextError("is not YAML") from None
         raise TextError("has a control character; delete it", _line_at(text, unprintable.start())) from None
     except TextError:
-        raise
+        raise  # a TextError is also a ValueError, which the next clause would replace
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError):
         # The parser raises these for values such as `!!int x` or `!!bool y`.
         raise TextError("has a value that does not match its YAML tag, such as `!!int x`") from None
 
 
 def written_values(text: str) -> dict[str, Any]:
-    """Return the mapping of a text that `load_documents` accepts, with every scalar as text. It is empty for JSON."""
+    """Return the first mapping of a YAML text with every scalar as it was written, without conversion to a type.
+
+    YAML silently changes some unquoted values: it reads `1.10` as 1.1, for example. A caller compares this result with that
+    of `load_documents` to warn about such changes. The text must be one that `load_documents` accepts. For JSON, the result
+    is empty.
+    """
     if text.lstrip()[:1] in ("{", "["):
         return {}
     import yaml
@@ -139,19 +164,23 @@ def written_values(text: str) -> dict[str, Any]:
 
 
 def load_json(text: str, *, quote: bool = True) -> Any:
-    """Return the one value that a JSON text holds. Raises TextError."""
+    """Return the one value of a JSON text, or None if the text is blank. `quote` is as in `load_documents`.
+
+    Raises TextError.
+    """
     try:
-        (value,) = _load_json(text, quote=quote) or [None]
+        (value,) = _load_json_values(text, quote=quote) or [None]
     except json.JSONDecodeError as error:
         raise TextError(f"is not JSON at column {error.colno}", error.lineno) from None
     except TextError as error:
         raise error from None
     except ValueError:
+        # The assignment above could not unpack the list. The two errors before this clause are ValueErrors too.
         raise TextError("more than one value") from None
     return value
 
 
-def _load_json(text: str, *, quote: bool) -> list[Any]:
+def _load_json_values(text: str, *, quote: bool) -> list[Any]:
     """Return the values of a text that holds any number of JSON values, separated by whitespace."""
 
     def object_without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -196,15 +225,18 @@ def _is_too_deep(values: list[Any]) -> bool:
 
 
 def _line_at(text: str, position: int) -> int:
+    """Return the number of the line, counted from 1, that contains the character at `position`."""
     return len(_LINE_BREAK.findall(text[:position])) + 1
 
 
 def _line_of(marked: Any) -> int:
+    """Return the number of the line, counted from 1, on which one of the parser's tokens, events or nodes starts."""
     line: int = marked.start_mark.line
     return line + 1
 
 
 def _name_of(character: str) -> str:
+    """Return the Unicode name and the code point of a character, such as "no-break space (U+00A0)"."""
     import unicodedata
 
     name = unicodedata.name(character, "control character").lower()
@@ -212,6 +244,8 @@ def _name_of(character: str) -> str:
 
 
 def _describe_odd_space(match: re.Match[str]) -> str:
+    """Return the reason for a match of `_ODD_SCALAR` or `_ODD_LINE`."""
+    # The character is in a group, except in the first alternative of `_ODD_SCALAR`, where it is the whole match.
     character = next((group for group in match.groups() if group), match[0][-1])
     return f"has a {_name_of(character)} where YAML needs a plain space or nothing; it may have been pasted from a web page"
 
@@ -231,15 +265,22 @@ class _OpenCollection(NamedTuple):
     """A list or a mapping whose end the parser has not reached."""
 
     anchor: str | None
+    """The name that `&name` gives to the collection, or None if it has none."""
     nodes_before: int
     """The number of nodes in the text before this one."""
 
 
 def _check_size(text: str) -> None:
-    """Reject nesting that is too deep for the parser, and aliases that are recursive or expand too far."""
+    """Reject nesting that is too deep for the parser, and aliases that are recursive or expand too far.
+
+    In YAML, an *anchor* (`&name`) names a value, and an *alias* (`*name`) repeats it. If each of nine lines repeats the
+    line before it ten times, the last one stands for a billion values. This function reads only the parser's events and
+    counts the *nodes* (scalars, lists and mappings) that each alias stands for, without building any of them.
+    """
     import yaml
 
     open_collections: list[_OpenCollection] = []
+    # The size of each anchored value, with the aliases inside it expanded.
     nodes_by_anchor: dict[str | None, int] = {}
     # The nodes so far with all aliases expanded, and those among them that come from aliases.
     nodes = 0
@@ -270,7 +311,7 @@ def _check_size(text: str) -> None:
 
 
 @cache
-def _loader(quote: bool) -> Any:
+def _loader_class(quote: bool) -> Any:
     """Return a safe loader that interprets values as `kubectl` does."""
     import yaml
 
@@ -282,15 +323,15 @@ def _loader(quote: bool) -> Any:
                 _reject_duplicate_keys(node, quote=quote)
             return super().construct_mapping(node, deep=deep)
 
-    def integer(loader: Any, node: Any) -> Any:
+    def construct_integer(loader: Any, node: Any) -> Any:
         # 12:30 is a time of day, not the base-60 number 750 as in YAML 1.1.
         return node.value if ":" in node.value else loader.construct_yaml_int(node)
 
-    def text(loader: Any, node: Any) -> Any:
+    def construct_text(loader: Any, node: Any) -> Any:
         return loader.construct_yaml_str(node)
 
-    Loader.add_constructor("tag:yaml.org,2002:int", integer)
-    Loader.add_constructor("tag:yaml.org,2002:timestamp", text)
+    Loader.add_constructor("tag:yaml.org,2002:int", construct_integer)
+    Loader.add_constructor("tag:yaml.org,2002:timestamp", construct_text)
     return Loader
 
 
@@ -309,7 +350,16 @@ def _reject_duplicate_keys(mapping_node: Any, *, quote: bool) -> None:
 
 
 def _explain(text: str, error: Any) -> TextError:
-    """Explain a parser error, based on the line at which the parser stopped and the line before it."""
+    """Translate an error of the YAML parser into a TextError that names the likely mistake.
+
+    The parser reports where it gave up, which is often one line after the mistake. The explanations are tried in this
+    order:
+
+    1. A mistake that is visible in that line or in the line before it (`_cause_in_line`).
+    2. A missing colon in the line before it.
+    3. A translation of the parser's message (`_PARSER_MESSAGES`).
+    4. Only the position. The parser's own message is never passed on, because it may quote a value.
+    """
     mark = error.problem_mark or error.context_mark
     if mark is None:
         return TextError("is not YAML")

@@ -1,9 +1,19 @@
-"""The objects of a cluster store as frozen Python values, one module for each kind. Pure, without asyncio.
+"""The objects of the cluster store as frozen Python values, with one module for each kind. This package does no I/O.
 
-`from_object` parses a Kubernetes-shaped object and `to_object` builds one. A malformed object raises one of `MALFORMED`.
+The store holds JSON objects in Kubernetes' shape. The rest of Strandline works with the typed classes that this package
+exports. A class's `from_object` parses the JSON, and raises one of the exceptions in `MALFORMED` if it is invalid. Where
+Strandline writes a kind, `to_object` builds the JSON again.
 
-The CRDs in `crds/` are the full definitions of the kinds that users declare. The defaults of their views match the CRDs, so
-a view is the same before and after the API server applies defaults.
+Users declare what they want in objects such as `Cluster`, `Topic` and `User`. The CRDs in `crds/` define those kinds in
+full, and the classes have only the fields that the code needs. Their defaults match those of the CRDs, so an object gives
+the same value before and after the API server has filled in the defaults.
+
+Strandline records the actual state in four other kinds:
+
+    `PartitionSet`   the replicas, leader and in-sync replicas of some or all partitions of one topic
+    `BrokerLease`    one broker's registration, whose renewals show that the broker is alive
+    `ClusterState`   the state that belongs to no single topic or broker
+    `AccessRules`    the ACLs, quotas and group configs that brokers enforce
 """
 
 from strandline_cluster.model.access_rules import MAX_RULES, RESTORED_MANAGER, AccessRules, GroupDeclaration

@@ -1,4 +1,20 @@
-"""The ACLs, quotas and group configs from one source. Brokers enforce the union of all such objects."""
+"""AccessRules, the stored object from which brokers learn the ACLs, quotas and group configs to enforce.
+
+These rules come from several *sources*. Each source writes and deletes only its own objects, so that it cannot overwrite
+the rules of another source. `AccessRules.managed_by` names the source:
+
+    managed_by                source                                   content
+    User/<name>               a User object, through the operator      its ACLs, quotas and group configs
+    `CREATED_BY_KAFKA_ADMIN`  Kafka's admin API, through a broker      ACLs, in as many objects (*parts*) as needed
+    `CLIENT_QUOTAS_MANAGER`   Kafka's admin API, through a broker      up to `MAX_QUOTAS` quotas
+    Restored/<name>           a restore from the bucket                the group configs of a User that is still missing
+
+Brokers enforce the union of all objects, and apply a change as soon as they see it. A rule may appear in several objects,
+and applies until it is removed from the last one.
+
+There are two parsers. `AccessRules.from_object` rejects a malformed object. `AccessRules.fail_closed` reads as much of it
+as possible, because a broker that ignored the object would also ignore its Deny rules.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +31,30 @@ from strandline_cluster.quotas import Quota
 MAX_RULES: Final = 500
 """Rules per AccessRules object. With the longest names, this is about half of etcd's size limit."""
 RESTORED_MANAGER: Final = "Restored/"
-"""Followed by the name of a User, this is the source of that User's group configs between a restore and its return."""
+"""The start of `AccessRules.managed_by` in an object that a restore created. The name of a User follows.
 
-# Stands for the rules of an object whose `spec` or `spec.rules` cannot be read.
+A restore from the bucket brings back a User's group configs, but not the User. Such an object keeps the configs in effect
+until the User is applied again.
+"""
+
+# Stands for the rules of an object whose `spec` or `spec.rules` cannot be read. No field of this value is readable, so
+# `read_fail_closed` turns it into the widest Deny rules.
 _MALFORMED_RULE: Final = None
 
 _Entry = TypeVar("_Entry")
 
 
 class GroupDeclaration(NamedTuple):
-    """The configs that a User declares for one group."""
+    """The configs that a User declares for one consumer group or share group."""
 
     name: str
     """The group id."""
     principal: str
-    """The User's principal, with whose permissions the group's dead letters are written."""
+    """The User's principal.
+
+    A share group may write the records that it cannot deliver to a dead-letter topic. It does so with this principal's
+    permissions.
+    """
     config: Mapping[str, str]
     """The configs that the group sets, in canonical form."""
 
@@ -49,29 +74,25 @@ class GroupDeclaration(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """The ACLs and quotas from one source. Only that source writes and deletes the object.
-
-    `managed_by` identifies the source. It is `User/<name>` for a User object, or `CREATED_BY_KAFKA_ADMIN` for ACLs from the
-    Kafka admin API, which brokers write in as many parts as needed. A rule may appear in several objects, and applies until
-    it is removed from the last one.
+    """The ACLs, quotas and group configs from one source.
 
     A new source creates its own object, such as `AccessRules(cluster, "User/orders", rules).to_object()`. It replaces
     `/spec/rules` to make a change, and deletes the object when it is deleted itself. It should first pass each rule through
-    `acl.check_rule`, which rejects rules that can never match. Brokers enforce a change as soon as they see it.
-
-    Up to `MAX_QUOTAS` quotas from the Kafka admin API are kept in a separate object, managed by `CLIENT_QUOTAS_MANAGER`.
-
-    Only the objects of Users have `groups`, and those that a restore creates in their place (`RESTORED_MANAGER`).
+    `acl.check_rule`, which rejects rules that can never match.
     """
 
     cluster: str
+    """The name of the Cluster whose brokers enforce the object."""
     managed_by: str
+    """The source, as in the table of the module's docstring."""
     rules: tuple[AclRule, ...]
     part: int = 0
+    """Numbers the objects with the ACLs of Kafka clients, each of which has at most `MAX_RULES`. Otherwise 0."""
     quotas: tuple[Quota, ...] = ()
     uid: str = ""
     resource_version: str = ""
     groups: tuple[GroupDeclaration, ...] = ()
+    """Only the objects of Users have group configs, and those that a restore creates in their place."""
 
     @property
     def name(self) -> str:
@@ -105,9 +126,10 @@ class AccessRules:
 
     @classmethod
     def fail_closed(cls, obj: Object) -> AccessRules:
-        """Read a stored object for enforcement. Ignoring a malformed one would drop its Deny rules.
+        """Read a stored object for enforcement, so that damage to the object can deny access but never grant it.
 
-        Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas and groups are skipped.
+        `acl.read_fail_closed` replaces each malformed rule with rules that deny at least what it could have denied.
+        Malformed quotas and groups are skipped.
         """
         metadata = obj["metadata"]
         spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [_MALFORMED_RULE]}
@@ -118,6 +140,7 @@ class AccessRules:
         for stored_rule in stored_rules:
             rules += read_fail_closed(stored_rule)
         return cls(
+            # If the label is missing, use the object's name, which starts with the Cluster's (`access_rules_name`).
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER) or metadata["name"].partition(".")[0],
             managed_by=str(spec.get("managedBy", "")),
             rules=tuple(rules),
@@ -145,7 +168,7 @@ class AccessRules:
         return spec
 
     def to_object(self) -> Object:
-        """Return the object as `new_object` does."""
+        """Return the Kubernetes object to store. Raises ValueError for more than `MAX_RULES` rules."""
         return new_object(
             ACCESS_RULES,
             self.name,

@@ -1,4 +1,10 @@
-"""A read-only view of a Cluster, with the fields that the operator and brokers need."""
+"""The Cluster object, in which a user declares a Strandline cluster, as a read-only Python value.
+
+The operator and the brokers both read it. The settings that many modules need are fields or properties of `Cluster`, with
+the same defaults as in the CRD. Code that needs another setting, such as a listener, reads it from `Cluster.spec`.
+
+A Cluster says what the user wants. What the cluster has actually done is recorded in `ClusterState`.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +15,18 @@ from strandline_cluster.model.objects import DeclaredObject, Object, ObjectMeta
 from strandline_cluster.topic_config import config_strings
 from strandline_cluster.validation.quantity import parse_duration_ms
 
-# Replaces a malformed period, which only a store without a schema accepts. A period that is too long is the safe error.
+# One day, which replaces a malformed `spec.retentionGracePeriod`. Only a store without a schema accepts such a value. A
+# period that is too long merely delays a deletion, whereas one that is too short loses records.
 _FALLBACK_GRACE_PERIOD_MS: Final = 86_400_000
 
 
 class Authorization(NamedTuple):
-    """Authorization settings.
-
-    `super_users` have every permission. With `allow_if_no_rule`, a resource that no ACL matches is open to all clients.
-    """
+    """The settings of a Cluster that enforces ACLs. The defaults are the strictest settings."""
 
     super_users: frozenset[str] = frozenset()
+    """The principals that have every permission, such as `User:admin`."""
     allow_if_no_rule: bool = False
+    """Whether a resource that no ACL matches is open to all clients (`allowEveryoneIfNoAclFound`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,14 +34,19 @@ class Cluster(DeclaredObject):
     """A Cluster object."""
 
     replicas: int
+    """The number of brokers."""
     flush: str
+    """When a write is acknowledged: "Fsync" once it is on disk, or "Replicated" once the replicas have it in memory."""
     kafka_admin: str
+    """Which topics Kafka clients may change: "All", only those that they created ("CreatedByKafka"), or "None"."""
     config: dict[str, str]
     """`spec.config`, with every value as a string."""
     deletion_policy: str
+    """Whether the volumes and partitions are kept ("Retain") or removed ("Delete") when the Cluster is deleted."""
     spec: dict[str, Any]
-    """The whole spec."""
+    """The whole spec as JSON, including the settings that have no field here."""
     status: dict[str, Any]
+    """The status as JSON, or empty if the operator has not written one."""
     rebalance_automatic: bool = True
     """Whether partitions spread to new brokers automatically."""
     cordoned: frozenset[int] = frozenset()
@@ -60,7 +71,11 @@ class Cluster(DeclaredObject):
 
     @property
     def retention_grace_period_ms(self) -> int:
-        """How long a shorter retention waits according to the spec. `cluster.retention_grace` has the period in effect."""
+        """How long a change that shortens a topic's retention waits before it takes effect, so that it can be reverted.
+
+        This is the period that the spec asks for. The period in effect may still be a longer one
+        (`cluster.retention_grace`).
+        """
         try:
             return parse_duration_ms(str(self.spec.get("retentionGracePeriod", "0s")))
         except ValueError:
@@ -75,7 +90,8 @@ class Cluster(DeclaredObject):
     def authorization(self) -> Authorization | None:
         """The value of `spec.authorization`, or None if it is unset.
 
-        A malformed value yields the strictest one: ACLs apply, and there are no super users.
+        A malformed value must not open the cluster, so it yields the strictest settings: ACLs apply, and there are no super
+        users.
         """
         given = self.spec.get("authorization")
         if given is None:
@@ -86,6 +102,7 @@ class Cluster(DeclaredObject):
         allow_if_no_rule = given.get("allowEveryoneIfNoAclFound", False)
         if not (isinstance(users, list) and isinstance(allow_if_no_rule, bool)):
             return Authorization()
+        # A super user may be written as "admin" or as "User:admin".
         principals = frozenset(f"User:{str(user).removeprefix('User:')}" for user in users)
         return Authorization(principals, allow_if_no_rule)
 

@@ -1,6 +1,17 @@
-"""The state that belongs to no single topic or broker.
+"""ClusterState, the one object for each cluster that holds the state which belongs to no single topic or broker.
 
-The operator creates it. The operator and brokers change it with patches that test the value they read.
+Examples are the cluster id, dynamic configs, and the progress of procedures that span all brokers, such as a flush or a
+suspension. The operator creates the object. Both the operator and the brokers watch it, and change it with patches that
+test the value they read, so that concurrent writers do not overwrite each other.
+
+The state is stored in two places:
+
+- The spec has the fields that `ClusterState.spec_object` lists.
+- Annotations have the rest. The API server drops a spec field that an outdated CRD does not define, but it keeps any
+  annotation.
+
+Several annotations have a format of their own. `ClusterState` keeps them as text, which is empty if the annotation is
+missing, and each field's comment names the module that parses it.
 """
 
 from __future__ import annotations
@@ -24,8 +35,8 @@ from strandline_cluster.restore_status import (
     RestoreStatus,
 )
 
-# Key of the cluster-wide defaults in `broker_configs` (Kafka's empty resource name).
 ALL_BROKERS: Final = "default"
+"""The key of the cluster-wide defaults in `ClusterState.broker_configs`. Kafka's API uses an empty name for them."""
 ANNOTATION_CLIENT_USERS: Final = f"{GROUP}/client-users"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
 ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
@@ -40,26 +51,43 @@ ANNOTATION_BUCKET_STAMP: Final = f"{GROUP}/bucket-stamp"
 ANNOTATION_RETENTION_PERIOD: Final = f"{GROUP}/retention-grace-period"
 ANNOTATION_APPROVED_DEFAULTS: Final = f"{GROUP}/approved-defaults"
 MAX_PURGED_IDS: Final = 10_000
-"""Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
+"""The maximum length of `ClusterState.purged_topic_ids`.
+
+A broker that is down for so long that a topic's id has left the list does not learn of the purge, and keeps that topic's
+logs on its volume.
+"""
 
 
 class Leaving(NamedTuple):
-    """The stored state of a broker that is being removed from the Cluster (design section 4, "Scaling down").
+    """The progress of a broker that is being removed from the Cluster (design section 4, "Scaling").
 
-    `round` changes whenever the broker starts to leave again, or must return from retirement because a delayed write placed
-    a replica on it. `removing` means that the broker is empty and may be stopped permanently. After that, the removal must
-    complete before the broker can return.
+    The controller first moves all replicas off the broker. The broker then *retires*: it confirms in its Lease that no
+    partition lists it, and accepts no replica from then on. Only after that does the controller allow its removal.
     """
 
     round: int
+    """Numbers the attempts to remove the broker. A retirement applies only to the round that it names.
+
+    The number changes when the broker starts to leave again, or must return from retirement because a delayed write placed
+    a replica on it. An earlier confirmation therefore cannot be mistaken for a current one.
+    """
     removing: bool = False
+    """Whether the broker is empty and may be stopped permanently.
+
+    Once this is set, the removal must complete before the broker can return.
+    """
 
 
 class BucketStamp(NamedTuple):
-    """A counter that brokers write to the ClusterState and then to the bucket. The random token tells clones apart."""
+    """A counter that shows whether the bucket (the cluster's object storage) has writes that the store does not know.
+
+    Brokers write each new stamp to the ClusterState first, and then to the bucket. A higher stamp in the bucket therefore
+    means that the store was restored from a backup, or that a clone of the cluster uses the same bucket.
+    """
 
     number: int = 0
     token: str = ""
+    """A random text, which tells the stamps of two clones apart if they have reached the same number."""
 
     def __str__(self) -> str:
         return f"{self.number}-{self.token}"
@@ -75,11 +103,9 @@ class BucketStamp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The cluster id, the next producer id block, dynamic configs, and the topics whose data may be deleted.
+    """The parsed ClusterState object. The defaults describe a new cluster."""
 
-    `spec_object` lists the fields that are stored in the spec. The remaining state is stored in annotations.
-    """
-
+    # The name of the Cluster.
     cluster: str
     # The number of the next block of producer ids (`strandline_broker.coordinator.producer_ids`).
     next_producer_id_block: int = 0
@@ -87,57 +113,65 @@ class ClusterState:
     broker_configs: dict[str, dict[str, str]] = field(default_factory=dict)
     # Dynamic configs, by group id.
     group_configs: dict[str, dict[str, str]] = field(default_factory=dict)
-    # Brokers delete a topic's data only if its id is listed here, never because a PartitionSet is absent.
+    # The deleted topics whose data may be removed permanently (*purged*). Brokers remove a topic's data only if its id is
+    # listed here. A missing PartitionSet is not enough, because it may have been deleted by accident.
     purged_topic_ids: tuple[UUID, ...] = ()
     # The UID of the original Cluster object, or empty until the operator sets it. It survives deletion and recreation of
     # that object, because clients, volumes and the bucket identify the cluster by it.
     cluster_id: str = ""
-    # Applies if `auto.create.topics.enable` is not set. Only new clusters on Kubernetes get the annotation, so older ones
-    # keep their behavior.
+    # The default of `auto.create.topics.enable`. Only new clusters on Kubernetes get the annotation that turns it off, so
+    # that older clusters keep their behavior.
     auto_create_topics: bool = True
     # The brokers that are being emptied for removal, by id.
     leaving: dict[int, Leaving] = field(default_factory=dict)
-    # The brokers over which partitions were last spread, so any other broker is new. None if an older version ran the
-    # cluster.
+    # The brokers over which the controller last spread the partitions. Any other running broker is new, and should get its
+    # share. None if an older version, which did not record this, ran the cluster.
     spread_over: frozenset[int] | None = None
-    # Changes whenever user credentials do (`cluster.user_credentials`).
+    # The version of the Secret with the user credentials. A change makes brokers reload it (`cluster.user_credentials`).
     users_version: str = ""
-    # Set once a producer needs `__transaction_state`.
+    # Set once a producer needs the internal topic `__transaction_state`.
     uses_transactions: bool = False
-    # Set once a group needs `__share_group_state`.
+    # Set once a share group needs the internal topic `__share_group_state`.
     uses_share_groups: bool = False
     # The prefixes that the operator has granted to tenants (`cluster.tenancy`).
     tenants: str = ""
     # Whether the stored object has `metadata.annotations`. A JSON patch can add an annotation only if that map exists.
     has_annotations: bool = field(default=False, compare=False)
-    # The state of the newest flush (`cluster.flush`).
+    # The progress of the newest flush, which uploads all committed records to the bucket (`cluster.flush`).
     flush: str = ""
     # The state of the restore points (`cluster.restore_points`).
     restore_point: str = ""
     # The state of `spec.suspended` (`cluster.suspension`).
     suspension: str = ""
-    # The progress of `spec.bootstrap`.
+    # The progress of the restore from a bucket that `spec.bootstrap` asks for, or None if there is no such restore.
     restore: RestoreStatus | None = None
     # When the cluster was restored from a bucket, or 0.
     restored_at_ms: int = 0
-    # The earlier time to which the cluster was restored, if any (design 7.9).
+    # The earlier point in time to which the cluster was restored, or empty if there is none (design 7.9).
     restored_as_of: str = ""
-    # A temporary cluster applies no retention, because its records may have expired before they are copied.
+    # Whether the cluster was restored only so that records can be copied out of it. Such a cluster applies no retention,
+    # because the records could otherwise expire before they are copied.
     is_temporary: bool = False
-    # If set, the operator creates no StatefulSet for a Cluster without authorization.
+    # Whether the cluster was restored from one with ACLs. The operator then creates no brokers until the Cluster enables
+    # authorization, because they would serve the restored records to every client.
     needs_authorization: bool = False
-    # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
+    # The current or last recovery, in which brokers repair a store that was restored from a backup (design section 11).
     recovery: Recovery = field(default_factory=Recovery)
+    # The newest stamp that a broker has written.
     bucket_stamp: BucketStamp = field(default_factory=BucketStamp)
-    # See `strandline_cluster.bucket_conflict`.
+    # What brokers have found out about a bucket that is newer than the store (`strandline_cluster.bucket_conflict`).
     bucket_conflict: str = ""
-    # The `RecordedPeriod`, and the approval of the topic defaults that Kafka clients changed (`cluster.retention_grace`).
+    # The grace period for which a shorter retention waits, as a `RecordedPeriod` (`cluster.retention_grace`).
     retention_period: str = ""
+    # The cluster-wide topic defaults that skip that period, because a Kafka client set them (`cluster.retention_grace`).
     approved_defaults: str = ""
-    # The ids of the lost topics that were given up, oldest first. Unlike a purge, this lets no broker delete records.
+    # The ids of topics whose PartitionSets were lost and that an administrator has given up, oldest first. Unlike a purge,
+    # this lets no broker delete records. `abandoned_topic_ids` parses the text.
     abandoned_topics: str = ""
-    # The users of Kafka clients. The operator lists them here to notice their loss.
+    # The users that Kafka clients created. They exist only in the Secret with the credentials, so the operator lists them
+    # here to notice if they are lost.
     client_users: str = ""
+    # Kubernetes' metadata of the stored object. The generation rises with every change of the spec.
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -221,7 +255,10 @@ class ClusterState:
         return spec
 
     def to_object(self) -> Object:
-        """Return the object as `new_object` does."""
+        """Return the Kubernetes object to store. Annotations that have their default value are omitted.
+
+        `restored_at_ms` and `needs_authorization` are only read from a stored object, and are not written here.
+        """
         annotations = {} if self.auto_create_topics else {ANNOTATION_AUTO_CREATE_TOPICS: "false"}
         if self.users_version:
             annotations[ANNOTATION_USERS_VERSION] = self.users_version

@@ -1,7 +1,20 @@
-"""A broker's registration, a `coordination.k8s.io/v1` Lease that only the broker writes.
+"""A broker's registration: the Kubernetes Lease (`coordination.k8s.io/v1`) through which it announces itself.
 
-`spec.holderIdentity` is the broker's incarnation, which is new at every start, and annotations hold the other details. An
-empty holder usually means that the broker stopped and released the Lease.
+Each broker has one Lease and renews it regularly. The controller considers the broker dead when the renewals stop. The
+Lease also tells the controller and the other brokers how to reach the broker, what it supports, and how it is doing.
+
+`spec.holderIdentity` is the broker's *incarnation*, an id that is new at every start of its process. An empty holder
+usually means that the broker stopped and released the Lease. A Lease's spec has no room for anything else, so the other
+details are annotations. `BrokerLease` combines both.
+
+The Lease outlives the process, and that matters after a downgrade. An older broker that takes the Lease over overwrites
+only the annotations that it knows, and leaves those of its newer predecessor in place. They would claim abilities that the
+running broker lacks, so `BrokerLease.from_object` ignores such leftovers. It recognizes them in two ways:
+
+- One annotation names the incarnation that wrote it. If another incarnation holds the Lease, the announced support for ACLs
+  and transactions and the certificate are ignored.
+- Each broker announces its *format version* (`strandline_cluster.formats`). An annotation that was introduced with a later
+  version than the announced one is ignored.
 """
 
 from __future__ import annotations
@@ -70,34 +83,36 @@ class Endpoint(NamedTuple):
 
 
 class BrokerIdentity(NamedTuple):
-    """The facts about a live broker that elections and replica placement use.
-
-    `draining` means that partitions should stop depending on the broker, because it is shutting down or cannot write to its
-    disk (ADR 0010). `node` is its machine, if known. Two replicas of a partition should not share a node.
-    """
+    """The facts about a live broker that elections and replica placement use. `BrokerLease` explains most of them."""
 
     broker_id: int
     generation: int
     incarnation: str
     rack: str | None = None
     draining: bool = False
+    """Whether partitions should stop depending on the broker.
+
+    This is wider than `BrokerPhase.DRAINING`: it is also true for a broker that cannot write to its disk (ADR 0010).
+    """
     node: str | None = None
+    """The broker's machine, if known. Two replicas of a partition should not share a node."""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerLease:
-    """A broker's Lease. `generation` is the log generation (design section 3.2), in [1, 2**53).
-
-    An older version leaves unknown annotations in place when it takes over a Lease. The annotations therefore record the
-    incarnation that wrote them, and the capabilities in them are ignored if another incarnation holds the Lease.
-    """
+    """Everything that a broker announces in its Lease."""
 
     broker_id: int
+    # The run of the broker's process that holds the Lease, or empty if the Lease was released.
     incarnation: str
+    # The log generation, in [1, 2**53). It changes whenever the broker's volume may have lost acknowledged records, so that
+    # the broker no longer counts as in sync (design section 3.2).
     generation: int
+    # The address of each Kafka listener, by the listener's name.
     listeners: dict[str, Endpoint]
     rack: str | None = None
     state: BrokerPhase = BrokerPhase.STARTING
+    # The address of the broker's HTTP server. The host may be a wildcard, so connect to the result of `http_endpoint`.
     http: Endpoint | None = None
     # False while the broker cannot write to its disk.
     writable: bool = True
@@ -107,38 +122,47 @@ class BrokerLease:
     storage: StorageReport = EMPTY_STORAGE_REPORT
     # Informational: the partitions that the broker should lead but whose logs it cannot open (`format_partitions`).
     unopened: str = ""
+    # The machine on which the broker runs, if known.
     node: str | None = None
-    # The round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends, the broker
-    # takes no role, even after a restart or if a partition lists it again.
+    # During a scale-down, confirms that no partition lists the broker any more. The value is the `Leaving.round` (the
+    # number of the removal attempt) that it confirms, or 0. Until that round ends, the broker takes no role, even after a
+    # restart or if a partition lists it again.
     retired: int = 0
     # Whether the broker enforces ACLs when the Cluster enables authorization. Older versions do not.
     obeys_rules: bool = False
-    # The highest version that the broker supports, or 0 if it does not support transactions.
+    # The highest version of the transaction protocol that the broker supports, or 0 if it does not support transactions.
     transaction_version: int = 0
     # Informational: the transactions that the broker coordinates and cannot complete.
     stuck_transactions: str = ""
-    # The broker's progress in the last flush (`cluster.flush`).
+    # The broker's progress in the last flush, which uploads all committed records to the bucket (`cluster.flush`).
     flush: str = ""
     # The highest format version that the broker supports. It stays valid while the broker is down.
     format_version: int = FORMAT_2
-    # Identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
+    # The certificate by which other brokers recognize this one (DER in base64). Empty if their traffic is unencrypted.
     certificate: str = ""
-    # The copy of the volume's stamp, or 0 if there is none, and the id of that volume (design section 11.4).
+    # A counter that the broker writes to its volume and then to its Lease, or 0 if there is none. If one of the two is
+    # later restored from a backup, its lower stamp gives it away (design section 11.4).
     stamp: int = 0
+    # The volume that `stamp` belongs to.
     volume_id: str = ""
     # Set while the broker does not follow the store, because the store may be older than its view.
     frozen: FrozenView | None = None
     # The broker's setting of this name, or 0 if it is unset. The operator applies it to Topics without `replicas`.
     default_replication_factor: int = 0
-    # The lost PartitionSets of which the broker has a copy. The report stays valid while the broker is down.
+    # The PartitionSets that have disappeared from the store, and of which the broker has a copy. The report stays valid
+    # while the broker is down.
     losses: LossReport = NO_LOSSES
-    # Whether this incarnation no longer waits before it removes objects from the bucket (design section 11.7).
+    # After all brokers were down, they wait before they remove objects from the bucket, in case this cluster is a clone
+    # whose original still uses them. True once that wait is over for this incarnation (design section 11.7).
     has_waited: bool = False
+    # The name of the Cluster.
     cluster: str = ""
+    # How long the broker counts as alive after a renewal.
     lease_duration_ms: int = 10_000
     # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
     acquire_time: str = ""
     renew_time: str = ""
+    # `spec.leaseTransitions`, which rises whenever another incarnation takes the Lease over.
     transitions: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -174,9 +198,11 @@ class BrokerLease:
         http = annotations.get(ANNOTATION_HTTP)
         incarnation = spec.get("holderIdentity") or ""
         format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
+        # The annotations are leftovers if another incarnation wrote them. A released Lease has no holder to compare with.
         written_by = annotations.get(ANNOTATION_INCARNATION, incarnation)
-        up_to_date = not incarnation or written_by == incarnation
-        # A broker does not overwrite the annotations of a later format version, so those may be a former holder's.
+        is_by_holder = not incarnation or written_by == incarnation
+        # A broker does not overwrite the annotations of format versions that it does not know. Each of these therefore
+        # counts only if the broker's version includes it.
         stuck = annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "") if format_version >= FORMAT_5 else ""
         frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
         default_factor = annotations.get(ANNOTATION_DEFAULT_FACTOR) if format_version >= FORMAT_8 else None
@@ -195,12 +221,12 @@ class BrokerLease:
             unopened=annotations.get(ANNOTATION_UNOPENED) or "",
             node=annotations.get(ANNOTATION_NODE) or None,
             retired=int(annotations.get(ANNOTATION_RETIRED) or 0),
-            obeys_rules=up_to_date and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
-            transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
+            obeys_rules=is_by_holder and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
+            transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if is_by_holder else 0,
             format_version=format_version,
             stuck_transactions=stuck,
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
-            certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
+            certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if is_by_holder else "",
             stamp=int(annotations.get(ANNOTATION_STAMP) or 0) if format_version >= FORMAT_7 else 0,
             volume_id=annotations.get(ANNOTATION_VOLUME_ID, "") if format_version >= FORMAT_7 else "",
             frozen=FrozenView.parse(frozen) if frozen else None,
@@ -258,7 +284,7 @@ class BrokerLease:
         }
 
     def to_object(self) -> Object:
-        """Return the object as `new_object` does."""
+        """Return the Kubernetes Lease to store."""
         return new_object(
             LEASE,
             self.name,
@@ -287,12 +313,17 @@ def lowest_format_version(leases: Iterable[BrokerLease]) -> int:
     return min((lease.format_version for lease in leases), default=FORMAT_2)
 
 
+# The limit on the text of `BrokerLease.unopened`, which every renewal of the Lease repeats.
 _MAX_UNOPENED_CHARACTERS: Final = 4_000
+# Keeps a damaged range such as `0-999999999` from expanding to a huge set.
 _MAX_RANGE_LENGTH: Final = 10_000
 
 
 def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
-    """Format partitions as `orders:0-3,7 users:1`, truncating a very long list."""
+    """Format (topic, partition) pairs as `orders:0-3,7 users:1`, for `BrokerLease.unopened`.
+
+    Partitions that do not fit into `_MAX_UNOPENED_CHARACTERS` are silently left out.
+    """
     numbers_by_topic: dict[str, list[int]] = {}
     for topic, number in partitions:
         numbers_by_topic.setdefault(topic, []).append(number)
@@ -347,20 +378,21 @@ def _parse_range(text: str) -> range:
 
 
 def http_endpoint(lease: BrokerLease, internal_listener: str) -> Endpoint | None:
-    """Return a broker's HTTP endpoint, or None if it has none.
+    """Return the address at which to reach a broker's HTTP server, or None if it has none.
 
-    A wildcard address is replaced by the host of the broker's internal listener, or else of its first listener.
+    A broker may announce a wildcard address such as `0.0.0.0`, to which no other machine can connect. The host of its
+    listener named `internal_listener` is then used instead, or else the host of its first listener.
     """
     if lease.http is None:
         return None
     host = lease.http.host
-    if _is_any(host):
+    if _is_wildcard_address(host):
         names = [internal_listener, *lease.listeners]
         host = next((lease.listeners[name].host for name in names if name in lease.listeners), host)
     return Endpoint(host, lease.http.port)
 
 
-def _is_any(host: str) -> bool:
+def _is_wildcard_address(host: str) -> bool:
     try:
         return ip_address(host).is_unspecified
     except ValueError:

@@ -1,6 +1,13 @@
-"""The records of PartitionSets that have disappeared from the store without a deletion (design section 11.9).
+"""The annotations that report lost PartitionSets, and the topics that an administrator has given up.
 
-Each broker announces a `LossReport` in its Lease. The ClusterState lists the lost topics that were given up.
+A PartitionSet, or *slice*, holds the state of some or all partitions of a topic. A slice is *lost* if it disappears from
+the store while clients use it, for example because a user deleted it with `kubectl`. The records are still on the volumes,
+and each broker keeps the slice's last version. A loss is handled in these steps (design section 11.9):
+
+1. Each broker announces the lost slices of which it has a copy, as a `LossReport` in its Lease.
+2. The controller reports the partitions as lost, and creates no empty topic in their place.
+3. An administrator either lets the brokers *write back* their copies, or *abandons* the topic. The ClusterState lists the
+   ids of abandoned topics, and brokers no longer report those.
 """
 
 from __future__ import annotations
@@ -15,14 +22,18 @@ from uuid import UUID
 from strandline_cluster.model.objects import GROUP, MALFORMED
 
 ANNOTATION_LOST_SLICES: Final = f"{GROUP}/lost-slices"
+"""On a Lease: the broker's `LossReport`."""
 ANNOTATION_ABANDONED_TOPICS: Final = f"{GROUP}/abandoned-topics"
+"""On the ClusterState: the ids of the abandoned topics (`format_abandoned`)."""
 ANNOTATION_WRITTEN_BACK: Final = f"{GROUP}/written-back"
-"""On a PartitionSet: the incident in which a broker created it again."""
+"""On a PartitionSet: the name of the recovery (its *incident*) in which a broker wrote the slice back."""
 
 MAX_ABANDONED_TOPICS: Final = 2_000
+"""The ClusterState lists only this many of the most recently abandoned topics."""
 # Every renewal of a Lease repeats the report, so its size is limited.
 _MAX_REPORT_CHARACTERS: Final = 16_000
-_ROW_CHARACTERS: Final = 50  # without the topic's name
+# The approximate size of one slice in the report, without the topic's name: the topic id, two numbers and punctuation.
+_ROW_CHARACTERS: Final = 50
 
 
 class LostSlice(NamedTuple):
@@ -31,14 +42,17 @@ class LostSlice(NamedTuple):
     topic_name: str
     topic_id: UUID
     slice_index: int
+    """The position of the slice among the topic's slices, from 0."""
     partition_count: int
+    """The number of partitions in this slice, not in the whole topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class LossReport:
     """The lost slices of which a broker has a copy."""
 
-    # The UID of the ClusterState in the broker's view. A Lease can outlive its cluster.
+    # The UID of the ClusterState in the broker's view. A Lease can outlive its cluster, and the UID keeps its report from
+    # being applied to a new cluster of the same name.
     state_uid: str = ""
     slices: tuple[LostSlice, ...] = ()
     # The number of partitions in the lost slices that did not fit into the report.
@@ -46,7 +60,10 @@ class LossReport:
 
     @classmethod
     def of(cls, state_uid: str, lost: Iterable[LostSlice], abandoned: Collection[UUID]) -> LossReport:
-        """Return the report of as many slices as fit, except those of abandoned topics."""
+        """Build a broker's report from its lost slices, leaving out those of `abandoned` topics.
+
+        The report lists slices until it reaches its size limit. Of the remaining slices, it only counts the partitions.
+        """
         listed: list[LostSlice] = []
         omitted_partitions = 0
         characters = 0
@@ -74,7 +91,11 @@ NO_LOSSES: Final = LossReport()
 
 @lru_cache(maxsize=16)
 def parse_loss_report(text: str) -> LossReport:
-    """Read the result of `LossReport.to_annotation`. A malformed report counts as none, so that its Lease stays valid."""
+    """Read the result of `LossReport.to_annotation`.
+
+    A malformed report counts as empty. Raising an error would make the broker's whole Lease unreadable. Results are cached,
+    because every renewal of the Lease repeats the same text.
+    """
     if not text:
         return NO_LOSSES
     try:
