@@ -330,7 +330,7 @@ def _collision_key(name: str) -> str:
 def _overlap_rejection(tenant: Tenant, granted: Tenants) -> str:
     """Reject a new tenant if the Cluster has no room for it, or if its prefix overlaps a granted one.
 
-    For example, `shop.` and `shop.eu.` overlap, because the topic `shop.eu.orders` would belong to both tenants.
+    For example, "shop." and "shop.eu." overlap, because the topic "shop.eu.orders" would belong to both tenants.
     """
     if len(granted) >= MAX_TENANTS:
         return f"a Cluster may have {MAX_TENANTS} tenants"

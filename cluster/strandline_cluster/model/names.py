@@ -3,8 +3,8 @@
 Every function is deterministic. If two writers create an object for the same purpose, they choose the same name, and the
 store rejects the second one instead of keeping a duplicate.
 
-Kafka allows names that Kubernetes does not, such as the topic `Orders_EU`. The object's name is then built from two parts.
-The *slug* is a readable approximation, here `orders-eu`. Different names can have the same slug, so a short *hash* of the
+Kafka allows names that Kubernetes does not, such as the topic "Orders_EU". The object's name is then built from two parts.
+The *slug* is a readable approximation, here "orders-eu". Different names can have the same slug, so a short *hash* of the
 exact name follows it.
 
 These names identify objects that are already stored, so the results for a given input must never change.
@@ -40,7 +40,7 @@ def is_object_name(name: str) -> bool:
 def slug(text: str) -> str:
     """Return the readable part of a generated object name: lower case letters, digits and single dashes.
 
-    A text without any letter or digit, such as `___`, gives "topic", because the result must not be empty.
+    A text without any letter or digit, such as "___", gives "topic", because the result must not be empty.
     """
     cleaned = re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-")
     return cleaned[:_MAX_SLUG_LENGTH].rstrip("-") or "topic"
@@ -82,8 +82,8 @@ def cluster_state_name(cluster: str) -> str:
 def access_rules_name(cluster: str, managed_by: str, part: int = 0) -> str:
     """Return the name of the AccessRules object in which the source `managed_by` keeps its rules.
 
-    In the Cluster `main`, the source `User/orders` gets `main.user.orders`. The ACLs of Kafka clients may need several
-    objects, which `part` numbers: `main.kafka-admin.0`, and so on. The name of a Cluster has no dot, so the objects of two
+    In the Cluster "main", the source "User/orders" gets "main.user.orders". The ACLs of Kafka clients may need several
+    objects, which `part` numbers: "main.kafka-admin.0", and so on. The name of a Cluster has no dot, so the objects of two
     Clusters never have the same name.
     """
     if managed_by == CREATED_BY_KAFKA_ADMIN:
