@@ -1,10 +1,21 @@
-"""Runs a Cluster's restore until it has completed or is skipped (design 7.7).
+"""Restores a new Cluster from a bucket, and keeps trying until the restore has completed or is skipped.
 
-`run_restore` starts one `Attempt` after another. An attempt chooses the source, runs the steps of `procedure`, and writes
-its phase to the restore status, which is an annotation of the ClusterState.
+A Cluster with `spec.bootstrap.fromBucket` starts no broker until it has copied the data that an earlier cluster (the
+*source*) left in a bucket. The restore pod and `strandline dev` call `run_restore` to do that. Each try is an
+`Attempt`, which chooses the source and runs the steps of `procedure`. The attempt reports to the controller and the
+user through the *restore status*, an annotation of the ClusterState, which has one of these phases:
 
-Each write succeeds only if the stored status is still the one that this attempt last read or wrote. If the controller has
-cancelled the restore, or another process has taken it over, the next write fails, so this attempt never completes.
+| phase | meaning |
+|---|---|
+| Pending | No attempt has written a status yet. |
+| Restoring | An attempt is copying the source. |
+| Stalled | The last attempt failed, and the status says why. Another attempt follows. |
+| Completed | The source is restored, so the brokers may start. |
+| Skipped | There was nothing to restore, so the brokers start empty. An error never leads here. |
+
+Each write succeeds only if the stored status is still the one that this attempt last read or wrote. If the controller
+has cancelled the restore, or another process has taken it over, the next write fails, so this attempt never completes.
+Design 7.7 has the background.
 """
 
 from __future__ import annotations
@@ -62,27 +73,31 @@ from strandline_tiered.stores.open_store import open_bucket
 logger = logging.getLogger(__name__)
 
 PROGRESS_INTERVAL_S = 5.0
+"""How often the status is updated during the copy."""
 POLL_INTERVAL_S = 1.0
+"""How often the Cluster is read between two attempts, to notice that the user has corrected it."""
 FIRST_RETRY_S = 2.0
+"""The delay after the first failed attempt. It doubles with each further one, up to `LONGEST_RETRY_S`."""
 LONGEST_RETRY_S = 60.0
-_MAX_MESSAGE = 4000
+_MAX_MESSAGE_CHARACTERS = 4000
 _STATUS_PATH = pointer("metadata", "annotations", ANNOTATION_RESTORE)
 
 
 @dataclass(frozen=True, slots=True)
 class Platform:
-    """What differs between the restore pod and `strandline dev`.
-
-    `open_source` opens a `spec.bootstrap.source`, and raises StalledError if it is invalid. `has_users` returns whether a
-    Cluster can store passwords. `has_authorizer` is true if the brokers' own settings enable authorization.
-    """
+    """The services that a restore uses, which differ between the restore pod and `strandline dev`."""
 
     store: ClusterStore
+    """Holds the Cluster and its ClusterState, and receives the restored objects."""
     bucket: ObjectStore
+    """The new cluster's own bucket, to which the data is copied."""
     open_source: Callable[[Mapping[str, Any]], AbstractAsyncContextManager[ObjectStore]]
+    """Opens the bucket that `spec.bootstrap.source` describes, and raises StalledError if the description is invalid."""
     now_ms: Callable[[], int]
     has_users: Callable[[Cluster], bool] = lambda _: True
+    """Returns whether a Cluster can store passwords."""
     has_authorizer: bool = False
+    """Whether the brokers' own settings enable authorization, regardless of the Cluster."""
 
 
 @contextlib.asynccontextmanager
@@ -109,7 +124,7 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
     delay_s = FIRST_RETRY_S
     while True:
         try:
-            cluster, state = await _read(platform.store, cluster_name)
+            cluster, state = await _read_cluster_and_state(platform.store, cluster_name)
             if not state.restoring:
                 return
             is_finished = await Attempt(platform, cluster, state).run()
@@ -123,7 +138,11 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
 
 
 def _certificate_warnings(cluster: Cluster) -> list[str]:
-    """Return a warning if clients depend on a CA that the operator generated."""
+    """Return a warning for the final report if clients trust a certificate authority (CA) that the operator generated.
+
+    That CA is not in the bucket. If its Secret was lost with the old cluster, the new cluster gets another CA, which
+    the clients do not trust yet.
+    """
     is_issued = any("issuer" in listener.get("tls", {}) for listener in cluster.spec.get("listeners") or ())
     if not is_issued or "certificateAuthority" in cluster.spec:
         return []
@@ -134,7 +153,7 @@ def _certificate_warnings(cluster: Cluster) -> list[str]:
     return [warning]
 
 
-async def _read(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
+async def _read_cluster_and_state(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
     state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
     return Cluster.from_object(await store.get(CLUSTER, name)), state
 
@@ -149,7 +168,10 @@ async def _wait_for_change(store: ClusterStore, cluster: Cluster, timeout_s: flo
 
 
 class Attempt:
-    """One attempt, for the Cluster and the state as they were just read."""
+    """One try to restore a Cluster, from choosing the source to writing the outcome to the restore status.
+
+    An attempt starts from the Cluster and the ClusterState as they were just read, and runs only once.
+    """
 
     def __init__(self, platform: Platform, cluster: Cluster, state: ClusterState) -> None:
         assert state.restore is not None
@@ -159,15 +181,24 @@ class Attempt:
         self._spec = BootstrapSpec.of(cluster.spec)
         self._state = state
         self._status = state.restore
+        """The status that this attempt last read or wrote. The next write requires that it is still stored."""
         self._started_at_ms = platform.now_ms()
         former = state.restore.fields
-        # These fields are part of every status.
-        self._kept = {name: former.get(name) for name in ("attempt", "sourceClusterId", "asOf", "startTime")}
+        # Each write replaces the whole status. These fields must outlast a phase and an attempt, so every write repeats
+        # them.
+        self._lasting_fields = {
+            name: former.get(name) for name in ("attempt", "sourceClusterId", "asOf", "startTime")
+        }
 
     async def run(self) -> bool:
-        """Return whether the restore is finished. Otherwise the status has the reason. Raises StoreError."""
+        """Run the attempt, and return whether the restore is finished.
+
+        An error of the source or the bucket is not raised, but written to the status, where the user sees it. Raises
+        StoreError if the cluster store is unavailable, or if another writer has changed the status.
+        """
         if self._spec.from_bucket == NEVER and not self._status.source_cluster_id:
-            return False  # The controller cancels the restore.
+            # The user has turned the restore off before any copy began, so the controller will mark it as skipped.
+            return False
         try:
             await self._choose_and_restore()
         except StalledError as error:
@@ -183,8 +214,9 @@ class Attempt:
             advice = "check the endpoint and the network; the restore keeps retrying"
             await self._stall("BucketUnreachable", f"the bucket is unreachable: {error}; {advice}")
         except SourceChangedError as error:
-            await self._write(RestorePhase.RESTORING, message=f"planning again, because {error}")
+            await self._write_status(RestorePhase.RESTORING, message=f"planning again, because {error}")
         except (Invalid, Unavailable) as error:
+            # `run_restore` retries after an outage. A denied request needs the user's action, so it goes into the status.
             if isinstance(error, Unavailable) and not error.denied:
                 raise
             await self._stall("RequestRefused", f"the API server rejected a restored object: {error}")
@@ -192,7 +224,8 @@ class Attempt:
 
     async def _choose_and_restore(self) -> None:
         """Choose the source and restore it, or let the Cluster start empty if there is none."""
-        await unstarted_partition_sets(self._store, self._cluster.name)  # This stalls if the cluster has run.
+        # Only the check is needed here. It raises StalledError if the cluster has run, and so may have its own records.
+        await unstarted_partition_sets(self._store, self._cluster.name)
         check_pinned(self._spec, self._status)
         own_bucket = await self._other_clusters(self._platform.bucket)
         async with contextlib.AsyncExitStack() as stack:
@@ -201,7 +234,7 @@ class Attempt:
                 source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
                 clusters = await self._other_clusters(source_bucket)
             if self._spec.as_of:
-                source = await self._earlier_source(source_bucket, own_bucket)
+                source = await self._source_at_earlier_time(source_bucket, own_bucket)
                 await self._restore(source, warnings=[])
                 return
             chosen = choose_source(self._cluster, clusters, self._status.source_cluster_id)
@@ -217,31 +250,39 @@ class Attempt:
         return [stored for stored in await read_clusters(bucket) if stored.cluster_id != own_id]
 
     async def _start_empty(self, clusters: Sequence[StoredCluster]) -> None:
+        """Mark the restore as skipped, which lets the brokers start without data."""
         await self._check_spec_unchanged()
         message = f"started empty when it was first created, because {nothing_found(self._cluster, clusters)}"
-        await self._write(RestorePhase.SKIPPED, message=message)
+        await self._write_status(RestorePhase.SKIPPED, message=message)
 
     async def _restore(self, source: Source, warnings: Sequence[str]) -> None:
         copy = Copy(
             source,
             self._platform.bucket,
             UUID(self._state.cluster_id),
-            # The manifest stays in Git, so it may skip a topic that a later source no longer has.
+            # Users keep the Cluster's manifest and apply it again, so `skipTopics` may name a topic that this source no
+            # longer has. That is not an error.
             choice=Choice(left_out=self._spec.skip_topics),
-            attempt=int(self._kept["attempt"] or 0) + 1,
+            attempt=int(self._lasting_fields["attempt"] or 0) + 1,
             started_at_ms=self._started_at_ms,
             target=self._spec.recovery_target,
             allows_gaps=self._spec.allows_gaps,
         )
         restore = Restore(copy, self._target(self._cluster))
         await restore.prepare()
-        await self._begin(copy)
+        await self._record_start(copy)
         async with self._reporting_progress(copy):
             await restore.copy_objects()
         await self._complete(restore, warnings)
 
-    async def _earlier_source(self, bucket: ObjectStore, own_bucket: Sequence[StoredCluster]) -> Source:
-        """Return the source as of `spec.bootstrap.asOf`. Such a Cluster never starts empty."""
+    async def _source_at_earlier_time(
+        self, bucket: ObjectStore, own_bucket: Sequence[StoredCluster]
+    ) -> Source:
+        """Return the source as it was at the time `spec.bootstrap.asOf`.
+
+        The user has explicitly asked for old data, so this raises StalledError if there is none, instead of starting
+        empty.
+        """
         try:
             time_ms = parse_time_ms(self._spec.as_of)
         except ValueError as error:
@@ -277,18 +318,23 @@ class Attempt:
             has_authorizer=self._platform.has_authorizer,
         )
 
-    async def _begin(self, copy: Copy) -> None:
-        """Fence earlier attempts, and pin the source."""
-        self._kept = {
+    async def _record_start(self, copy: Copy) -> None:
+        """Write this attempt's number and its source to the status, before anything is copied.
+
+        The write makes the next write of any earlier attempt fail. It also *pins* the source: later attempts must
+        restore the same cluster as of the same time, so that the data of two sources is never mixed.
+        """
+        self._lasting_fields = {
             "attempt": copy.attempt,
             "sourceClusterId": str(copy.source.cluster_id),
             "asOf": self._spec.as_of,
-            "startTime": self._kept["startTime"] or format_time(self._started_at_ms),
+            "startTime": self._lasting_fields["startTime"] or format_time(self._started_at_ms),
         }
-        await self._write(RestorePhase.RESTORING, message=f"copying cluster {copy.source.cluster_id}")
+        await self._write_status(RestorePhase.RESTORING, message=f"copying cluster {copy.source.cluster_id}")
 
     @contextlib.asynccontextmanager
     async def _reporting_progress(self, copy: Copy) -> AsyncIterator[None]:
+        """Write the progress of `copy` to the status in the background, while the body of the `with` statement runs."""
         done = asyncio.Event()
 
         async def report_progress() -> None:
@@ -311,26 +357,29 @@ class Attempt:
         copied = f"{size(progress.bytes)} of {size(progress.bytes_total)}"
         message = f"copying cluster {copy.source.cluster_id}: {copied}"
         try:
-            await self._write(RestorePhase.RESTORING, message=message, progress=progress_fields(progress))
+            await self._write_status(
+                RestorePhase.RESTORING, message=message, progress=progress_fields(progress)
+            )
         except Unavailable as error:
             logger.warning("cannot report the progress of the restore: %s", error)
 
     async def _complete(self, restore: Restore, warnings: Sequence[str]) -> None:
         """Create the cluster's objects, and then let its brokers start."""
-        # This write shows that no later attempt had begun when the keys to delete were listed.
+        # `create_objects` deletes the unused objects that the copy has listed. If a later attempt had begun by then, that
+        # list could include its objects. This write fails in that case, so it must come first.
         progress = progress_fields(restore.copy.progress)
-        await self._write(RestorePhase.RESTORING, message="creating topics", progress=progress)
+        await self._write_status(RestorePhase.RESTORING, message="creating topics", progress=progress)
         # The user may have changed the Cluster during the copy, and may do so while its objects are created.
-        cluster, _ = await _read(self._store, self._cluster.name)
+        cluster, _ = await _read_cluster_and_state(self._store, self._cluster.name)
         restore.check_target(self._target(cluster))
         await restore.create_objects()
-        cluster, state = await _read(self._store, self._cluster.name)
+        cluster, state = await _read_cluster_and_state(self._store, self._cluster.name)
         restore.check_target(self._target(cluster))
         now_ms, report = self._platform.now_ms(), restore.report()
         report.warnings[:0] = [*warnings, *_certificate_warnings(cluster)]
         for missing in report.gaps.ranges:
             logger.warning("%s", missing)  # the status has only the first ones
-        await self._write(
+        await self._write_status(
             RestorePhase.COMPLETED,
             restore.state_operations(state, now_ms),
             completionTime=format_time(now_ms),
@@ -338,13 +387,18 @@ class Attempt:
         )
 
     async def _stall(self, reason: str, message: str) -> None:
-        await self._write(RestorePhase.STALLED, reason=reason, message=message)
+        await self._write_status(RestorePhase.STALLED, reason=reason, message=message)
 
-    async def _write(
+    async def _write_status(
         self, phase: RestorePhase, operations: Sequence[Operation] = (), *, message: str, **fields: Any
     ) -> None:
-        """Store a status. Raises Conflict if another writer has changed it, and other StoreErrors."""
-        status = RestoreStatus.of(phase, message=message[:_MAX_MESSAGE], **self._kept, **fields)
+        """Replace the restore status, and apply `operations` to the ClusterState in the same atomic write.
+
+        Raises Conflict if another writer has changed the status, and other StoreErrors.
+        """
+        status = RestoreStatus.of(
+            phase, message=message[:_MAX_MESSAGE_CHARACTERS], **self._lasting_fields, **fields
+        )
         await self._store.patch_if(
             CLUSTER_STATE,
             self._state.name,

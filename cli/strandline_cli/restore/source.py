@@ -1,8 +1,16 @@
-"""Decides which cluster and which access state are restored, and explains a choice that only the user can make. Pure.
+"""Decides which of the clusters in a bucket is restored. That cluster is the *source*.
 
-A bucket can have many clusters, each under its own id. Unless `spec.bootstrap` names another one, a Cluster restores its
-*predecessor*: the stored cluster that last had the same *identity* (namespace and name). The *access state* is the ACLs,
-quotas and users in a cluster's record. Once an attempt has begun to copy, its source is *pinned* for all later attempts.
+A bucket can have many clusters, each under its own id. Each has a *cluster record* there, which holds its *identity*
+(namespace and name) and its *access state* (ACLs, quotas and users). `choose_source` takes the first of these that
+applies:
+
+1. The *pinned* cluster, which an earlier attempt of this restore has begun to copy.
+2. The cluster that `spec.bootstrap.clusterId` names.
+3. The *predecessor*, which is the stored cluster that last had the identity of the new Cluster.
+
+`source_of` then finds the access state that belongs to the chosen cluster. If the choice is unclear or unsafe, these
+functions do not guess. They raise `StalledError` with a message that tells the user what to decide. Nothing here does
+I/O; the callers pass in the clusters that they have read from the bucket.
 """
 
 from __future__ import annotations
@@ -24,10 +32,16 @@ from strandline_tiered.restore.lineage import (
 from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_LISTED = 10
+"""The most clusters that one message describes."""
 
 
 class StalledError(Exception):
-    """The restore cannot continue until a user acts. `advice` is a next step that applies only to `spec.bootstrap`."""
+    """The restore cannot continue until a user acts.
+
+    `reason` is a code for the restore status, such as "NotFound", and `problem` explains it. `advice` tells the user
+    what to change in `spec.bootstrap`. It is kept separately because `strandline tier restore` has options instead of
+    that spec, and so needs other advice.
+    """
 
     def __init__(self, reason: str, problem: str, advice: str = "") -> None:
         super().__init__(f"{problem}. {advice}" if advice else problem)
@@ -40,9 +54,10 @@ class UnusableObjectsError(StalledError):
 
 @dataclass(frozen=True, slots=True)
 class AsOf:
-    """The earlier `time` as of which a source is read, in RFC 3339."""
+    """Describes a source that is read as it was at an earlier time, from the old object versions in its bucket."""
 
     time: str
+    """The earlier time, in RFC 3339."""
     present: ObjectStore
     """The source's bucket as it is now."""
     clusters: Sequence[StoredCluster]
@@ -52,16 +67,16 @@ class AsOf:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The cluster to restore. `is_elsewhere` means that `bucket` is not the new cluster's.
-
-    `access_record` has its access state, and is None if a release without cluster records wrote the cluster.
-    """
+    """The cluster to restore, and the bucket from which it is read."""
 
     bucket: ObjectStore
     stored: StoredCluster
     access_record: ClusterRecord | None
+    """The record with the access state to restore. It is None if a release without cluster records wrote the cluster."""
     is_elsewhere: bool = False
+    """Whether `bucket` is another bucket than the new cluster's own."""
     as_of: AsOf | None = None
+    """Set if `bucket` shows an earlier time, and None if it shows the present."""
 
     @property
     def cluster_id(self) -> UUID:
@@ -88,7 +103,12 @@ def source_of(
     *,
     is_elsewhere: bool = False,
 ) -> Source:
-    """Find a cluster's access state. Raises StalledError if it is lost, because unknown ACLs are not the same as none."""
+    """Return the chosen cluster as a `Source`, together with its access state.
+
+    A cluster that was itself restored may never have recorded an access state. It then has that of its own source,
+    which must be among `clusters`. Raises StalledError if the access state is lost, because a restore without the ACLs
+    could leave topics unprotected.
+    """
     origin = access_origin(chosen, clusters)
     if origin is None:
         raise StalledError(
@@ -129,13 +149,14 @@ def check_pinned(spec: BootstrapSpec, status: RestoreStatus) -> None:
 
 
 def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: str) -> StoredCluster | None:
-    """Return the cluster to restore, or None to start empty. `pinned` is the source of an earlier attempt.
+    """Return the cluster to restore, or None if the Cluster may start empty.
 
-    Raises StalledError.
+    `pinned` is the id of the cluster that an earlier attempt has begun to copy, or an empty string. Raises StalledError
+    if several clusters could be meant, or if the spec requires a source and there is none.
     """
     spec = BootstrapSpec.of(cluster.spec)
     wanted = pinned or spec.cluster_id
-    chosen = find_by_id(clusters, wanted) if wanted else _by_name(cluster, spec, clusters)
+    chosen = find_by_id(clusters, wanted) if wanted else _find_predecessor(cluster, spec, clusters)
     if chosen is None and spec.as_of:
         raise StalledError(
             "NotFound",
@@ -154,17 +175,19 @@ def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: s
 def find_by_id(clusters: Sequence[StoredCluster], wanted: str) -> StoredCluster:
     """Return the cluster with this id, unless it is an unfinished copy. Raises StalledError."""
     chosen = next((cluster for cluster in clusters if str(cluster.cluster_id) == wanted), None)
+    # A restored cluster is complete only once one of its brokers has run. But a restore records the access state after it
+    # has copied all data, so a record with contents shows that the copy is usable too.
     if chosen is None or not (chosen.is_complete or (chosen.record and chosen.record.contents)):
         what = "is not in the bucket" if chosen is None else "is an unfinished restore"
         raise StalledError(
             "NotFound",
-            f"cluster {wanted} {what}. The bucket has {_listed(clusters) or 'no cluster'}",
+            f"cluster {wanted} {what}. The bucket has {_describe_all(clusters) or 'no cluster'}",
             "Check spec.bootstrap.clusterId, the bucket and the prefix",
         )
     return chosen
 
 
-def _by_name(
+def _find_predecessor(
     cluster: Cluster, spec: BootstrapSpec, clusters: Sequence[StoredCluster]
 ) -> StoredCluster | None:
     try:
@@ -173,29 +196,35 @@ def _by_name(
         raise StalledError(
             "Ambiguous",
             f"the bucket does not show which cluster to restore. Set spec.bootstrap.clusterId to one of: "
-            f"{_listed(error.candidates)}. `strandline tier ls` shows their topics",
+            f"{_describe_all(error.candidates)}. `strandline tier ls` shows their topics",
         ) from error
 
 
 def _accepts_any_name(spec: BootstrapSpec) -> bool:
+    """Return whether the spec names a source bucket but no cluster in it, so that the cluster's name does not matter."""
     return spec.source is not None and "clusterRef" not in spec.source
 
 
 def _wanted_identity(cluster: Cluster) -> tuple[str, str]:
+    """Return the namespace and name to look for: those in the source's `clusterRef`, or else the Cluster's own."""
     reference = (BootstrapSpec.of(cluster.spec).source or {}).get("clusterRef") or {}
     return reference.get("namespace", cluster.meta.namespace), reference.get("name", cluster.name)
 
 
 def nothing_found(cluster: Cluster, clusters: Sequence[StoredCluster]) -> str:
     """Describe a bucket without a predecessor."""
-    others = f"; it has {_listed(clusters)}" if clusters else ""
+    others = f"; it has {_describe_all(clusters)}" if clusters else ""
     return f"the bucket has no cluster {_qualified(_wanted_identity(cluster))} to restore{others}"
 
 
 def passed_over(
     cluster: Cluster, source: StoredCluster, own_bucket: Sequence[StoredCluster]
 ) -> Iterator[str]:
-    """Yield a warning if `clusterId` or `source` selected another cluster than this Cluster's own predecessor."""
+    """Yield a warning if `clusterId` or `source` selected another cluster than this Cluster's own predecessor.
+
+    The user may have left such a setting in the manifest after an earlier restore, and would then miss the newer data.
+    `own_bucket` has the clusters in the new cluster's bucket.
+    """
     try:
         own_predecessor = predecessor(own_bucket, identity_of(cluster))
         candidates = [own_predecessor] if own_predecessor else []
@@ -203,12 +232,12 @@ def passed_over(
         candidates = list(error.candidates)
     if candidates and source not in candidates and not source.is_deleted:
         yield (
-            f"spec.bootstrap selected cluster {source.cluster_id}, so the data of {_listed(candidates)} was not "
+            f"spec.bootstrap selected cluster {source.cluster_id}, so the data of {_describe_all(candidates)} was not "
             "restored. Without clusterId and source, a Cluster restores its own predecessor"
         )
 
 
-def _listed(clusters: Sequence[StoredCluster]) -> str:
+def _describe_all(clusters: Sequence[StoredCluster]) -> str:
     omitted = f" and {len(clusters) - _MAX_LISTED} more" if len(clusters) > _MAX_LISTED else ""
     return ", ".join(map(describe, clusters[:_MAX_LISTED])) + omitted
 

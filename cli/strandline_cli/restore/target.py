@@ -1,12 +1,19 @@
-"""Reads the state of the source that the recovery target selects (design 7.8).
+"""Reads the topics of the old cluster (the *source*) from its bucket, in the state that the user wants to restore.
 
-| recovery target | restores |
-|---|---|
-| `Newest` | everything that was uploaded; partitions end at different times, so a transaction may be split |
-| `Point` | the last *restore point*, a set of end offsets at which transactions are whole |
+Brokers upload each partition on its own schedule, so the newest uploads end at different times. They may include one
+half of a transaction and lack the other. Brokers can therefore also store *restore points*. A point is a set of end
+offsets at which every transaction is whole. The *recovery target* is the user's choice between the two:
 
-If the source's last upload was a *flush* with stopped applications, the newest objects are consistent, and both targets
-restore them.
+| recovery target | restores | drawback |
+|---|---|---|
+| `Newest` | everything that was uploaded | A transaction may be split. |
+| `Point` | the records up to the last restore point | The uploads after the point are left behind. |
+
+A *flush* uploads everything on request. If the source's last upload was a flush with stopped applications, the newest
+objects are consistent, and both targets restore them.
+
+`read_source` is the entry point. It also compares the bucket with the source's *inventories*, which list the objects
+that must exist, so that a lost object does not go unnoticed. Design 7.8 has the background.
 """
 
 from __future__ import annotations
@@ -30,6 +37,7 @@ from strandline_tiered.restore.point_restore import at_point, write_after_expiry
 from strandline_tiered.stores.object_store import NoSuchObject
 
 POINT_UNUSABLE = "PointUnusable"
+"""The reason in the restore status if the recovery target is `Point`, but the point cannot be restored."""
 _LOST_PART = "a part of the restore point is missing or unreadable"
 
 
@@ -39,29 +47,35 @@ class SourceChangedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class SourceState:
-    """The source's `newest` topics, and the `topics` to restore.
-
-    `point` is the restore point that `topics` belong to, and `left_behind` has the uploaded offsets after it by topic id.
-    Without a point, `warning` says what the user should know about that.
-    """
+    """What `read_source` has found in the bucket."""
 
     newest: Sequence[FoundTopic] = ()
+    """The topics with everything that was uploaded."""
     topics: Sequence[FoundTopic] = ()
+    """The topics to restore. They equal `newest` unless they are cut at `point`."""
     point: Point | None = None
+    """The restore point that is used, or None if the newest uploads are restored."""
     left_behind: Mapping[UUID, int] = field(default_factory=dict)
+    """For each topic id, how many uploaded offsets come after the point, and so are not restored."""
     warning: str = ""
+    """What the user should know about restoring without a point, or an empty string."""
     inventory: InventoryCheck = field(default_factory=InventoryCheck)
     """What the source's inventories name and the bucket lacks."""
 
     def is_at_point(self, keys: PartitionKeys) -> bool:
-        """Whether a partition is restored as of the point, so that no newer manifest may replace its plan."""
+        """Return whether the point fixes where a partition ends, so that a restore must not switch to a newer manifest.
+
+        A point may leave some partitions *uncovered*, such as new ones. Those are restored from their newest manifest.
+        """
         return self.point is not None and (keys.topic_id, keys.partition) not in self.point.uncovered
 
 
 async def read_source(source: Source, target: RecoveryTarget, *, allows_gaps: bool = False) -> SourceState:
-    """Read the source. Raises StalledError, SourceChangedError, ObjectStoreError.
+    """Return the source's topics as the recovery target selects them.
 
-    A missing object becomes a problem of its topic or partition, unless gaps are allowed.
+    If an object is missing, its topic or partition gets a `problem`, which stalls a restore of that topic. With
+    `allows_gaps`, the user has accepted such losses, so no problem is set. Raises StalledError, SourceChangedError and
+    ObjectStoreError.
     """
     inventory = await find_missing(source.bucket, source.cluster_id, is_earlier=source.as_of is not None)
     if not allows_gaps:
@@ -73,6 +87,7 @@ async def read_source(source: Source, target: RecoveryTarget, *, allows_gaps: bo
 async def _read_state(
     source: Source, target: RecoveryTarget, inventory: InventoryCheck, *, allows_gaps: bool
 ) -> SourceState:
+    """Read the newest uploads and the restore point, and decide which of the two is restored."""
     point, point_damage = None, ""
     try:
         point = await load_newest_point(source.bucket, source.cluster_id)
@@ -80,9 +95,10 @@ async def _read_state(
         point_damage = f"the restore point is unreadable: {error}"
     newest = await read_cluster(source.bucket, source.cluster_id)
     if source.as_of is not None and point is not None:
-        newest = _requiring_topics(source.cluster_id, point, newest, inventory)
+        newest = _with_lost_topics_marked(source.cluster_id, point, newest, inventory)
     newest = with_missing_objects(newest, inventory.missing, are_problems=not allows_gaps)
     # If a topic has lost an object, the flush is not enough, and the point may still have that object's records.
+    # Only the objects of topics have a `parsed` key.
     if matches_flush(source, newest) and not any(item.parsed for item in inventory.missing):
         return SourceState(newest, newest)
     if target is RecoveryTarget.NEWEST:
@@ -104,9 +120,9 @@ async def _warning_for_newest(source: Source, point: Point | None, newest: Seque
         return "without a restore point, nothing proves that the bucket still has all objects of that time"
     if point is None:
         return ""
-    obstacle = await _obstacle(source, point, newest)
+    obstacle = await _why_point_is_unusable(source, point, newest)
     if obstacle:
-        return ""
+        return ""  # The point could not be restored anyway, so the user gives up nothing.
     return (
         f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
         "whole; to use it, restore again with the recovery target Point"
@@ -128,9 +144,11 @@ def _check_point_not_lost(source: Source, point: Point | None, inventory: Invent
 async def _state_at_point(source: Source, point: Point, newest: Sequence[FoundTopic]) -> SourceState:
     """Return the topics as of the point. Raises StalledError, SourceChangedError, ObjectStoreError.
 
-    A running source replaces its point, which looks like damage. `check_point` rules that out before each error.
+    A source that is still running takes new points, and deletes the objects that only older points need. To this
+    reader, that looks like damage. So before any damage is reported, `check_point` checks whether the point was
+    replaced.
     """
-    obstacle = await _obstacle(source, point, newest)
+    obstacle = await _why_point_is_unusable(source, point, newest)
     if obstacle:
         await check_point(source, point)
         raise unusable(obstacle)
@@ -144,12 +162,14 @@ async def _state_at_point(source: Source, point: Point, newest: Sequence[FoundTo
     return SourceState(newest, topics, point, left_behind)
 
 
-def _requiring_topics(
+def _with_lost_topics_marked(
     cluster_id: UUID, point: Point, topics: Sequence[FoundTopic], inventory: InventoryCheck
 ) -> list[FoundTopic]:
-    """Return the topics, with a problem for each topic of the point that has no topic manifest.
+    """Return the topics, with a problem for each one that the point names but that has no topic manifest.
 
-    A topic without records that is newer than the inventories gets no problem, so the restore skips and names it.
+    This is for a restore of an earlier time, where the old version of a manifest may have expired. The point proves
+    that the topic existed. One case is harmless: if the topic has no records and the inventories miss nothing of it, it
+    was created just before. It gets no problem, so the restore skips it and names it in the report.
     """
     incomplete = {item.parsed.topic for item in inventory.missing if item.parsed}
     by_keys = {topic.keys: topic for topic in topics}
@@ -166,7 +186,7 @@ def _requiring_topics(
     return [by_keys[keys] for keys in sorted(by_keys)]
 
 
-async def _obstacle(source: Source, point: Point, newest: Sequence[FoundTopic]) -> str:
+async def _why_point_is_unusable(source: Source, point: Point, newest: Sequence[FoundTopic]) -> str:
     """Return why a point must not be restored, or an empty string. Raises ObjectStoreError."""
     time = format_time(point.taken_at_ms)
     if point.withdrawn:
@@ -175,13 +195,18 @@ async def _obstacle(source: Source, point: Point, newest: Sequence[FoundTopic]) 
         last_write_ms = await write_after_expiry(source.bucket, source.cluster_id, point, newest)
     except (FormatError, NoSuchObject) as error:
         return f"{_LOST_PART}: {error}"
+    # Brokers kept uploading after the point had expired, for example after a rollback to a version that takes no points.
+    # Restoring such an old point would drop far more data than the user expects.
     if last_write_ms is not None:
         return f"the restore point is from {time}, but the source kept uploading until {format_time(last_write_ms)}"
     return ""
 
 
 def unusable(problem: str) -> StalledError:
-    """Return the error for a point that cannot be restored. Only the user may choose another target."""
+    """Return the error for a point that cannot be restored.
+
+    A restore never falls back to `Newest` by itself, because the user must accept that transactions may be split.
+    """
     advice = (
         "Set spec.bootstrap.recoveryTarget to Newest to restore all uploads, which may split transactions"
     )
@@ -199,7 +224,11 @@ async def check_point(source: Source, point: Point) -> None:
 
 
 def matches_flush(source: Source, topics: Sequence[FoundTopic]) -> bool:
-    """Whether the records and offsets are exactly those of a flush with stopped applications."""
+    """Whether the records and offsets are exactly those of a flush with stopped applications.
+
+    A flush stores a digest of all end offsets and group offsets in the cluster record. If `topics` give the same
+    digest, nothing was uploaded or lost since then.
+    """
     flush = source.stored.record.flush if source.stored.record is not None else None
     if flush is None or not flush.quiescent:
         return False

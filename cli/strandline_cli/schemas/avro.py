@@ -1,7 +1,19 @@
-"""Avro as the JSON that people write: a union's value has no wrapper, bytes are Base64, and times are ISO 8601.
+"""Converts Avro records to and from JSON, for `consume`, `produce` and the console. It runs in the worker process.
 
-A union of several records keeps the wrapper of Avro's JSON encoding, `{"shop.Refund": {...}}`, because the value alone
-may not identify the type. Encoding accepts that wrapper for every union.
+Avro's own JSON encoding is awkward to read and type, so this module uses a plainer one:
+
+| Avro type | JSON |
+|---|---|
+| union of null and string | `"text"`, instead of `{"string": "text"}` |
+| union of several records | `{"shop.Refund": {...}}`, because the fields alone may not identify the record |
+| bytes, fixed | a string in Base64 |
+| date, time, timestamp | a string in ISO 8601 |
+| decimal | a number with all its digits |
+
+The object that names a union's branch is called a *wrapper*. Encoding accepts a wrapper for every union.
+
+The library fastavro reads and writes the bytes. It rounds or changes some values without an error, so this module
+replaces some of its readers, and checks and converts every value before fastavro writes it.
 """
 
 from __future__ import annotations
@@ -27,22 +39,28 @@ from strandline_cli.schemas.avro_schema import DEFAULT, Parser, shown_name
 from strandline_cli.schemas.model import Schema, SchemaError
 from strandline_cli.schemas.scalars import from_base64, mismatch, to_float, unexpected
 
-_BITS: Final = {"int": 32, "long": 64}
+_INTEGER_BITS: Final = {"int": 32, "long": 64}
 _NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 _FRACTION_DIGITS: Final = {"millis": 3, "micros": 6, "nanos": 9}
+"""For each time unit, how many decimal places of a second it holds."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-# Python would take any character as the separator, and read the fraction of a minute as that of a second.
+# A date and time in ISO 8601. `datetime.fromisoformat` alone is too lenient: it takes any character between the date and
+# the time, and reads the fraction in "10:30.5" as half a second instead of half a minute.
 _ISO_TIME: Final = re.compile(
     r"(?P<whole>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)(?:[Tt _]\d\d(?::?\d\d(?P<seconds>:?\d\d)?)?)?)"
     r"(?(seconds)(?:[.,](?P<fraction>\d+))?)(?P<zone> ?(?:[Zz]|[+-]\d\d(?::?[0-5]\d){0,2}))?",
     re.ASCII,
 )
-# A value may fit several branches of a union. These branches could change it, so they are tried last, in this order.
+# A value may fit several branches of a union. The text "abcd" is also valid Base64, and a float also takes a large
+# integer, but rounds it. Such branches are tried last, by ascending rank; see `_branch_rank` for the ranks 0 and 1.
 _LAST_BRANCHES: Final = {"bytes": 2, "fixed": 2, "double": 3, "float": 4}
 
 
 def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
-    """Show a value that Python's type cannot hold, such as the largest long as a timestamp, as it is stored."""
+    """Wrap a reader of a logical type, so that it returns the stored value if Python's type cannot hold the result.
+
+    For example, the largest long is a valid Avro timestamp, but is too late for a `datetime`.
+    """
 
     def read_or_keep(data: Any, *schemas: Any) -> Any:
         try:
@@ -75,10 +93,12 @@ def _read_time(units: int, schema: Any, *_: Any) -> time | int:
     return moment.time() if moment.date() == date.min else units
 
 
-# fastavro converts logical types with the functions in this global table, whose keys are `<type>-<logical type>`.
-# These values are shown as they are stored. fastavro would change the spelling of a UUID.
+# fastavro converts logical types with the functions in the global table `LOGICAL_READERS`, whose keys are
+# `<type>-<logical type>`. Without an entry, it returns a value as it is stored. That is wanted for UUIDs, whose spelling
+# fastavro would change, and for nanoseconds, which a `datetime` cannot hold.
 for _name in ("string-uuid", "fixed-uuid", "long-timestamp-nanos", "long-local-timestamp-nanos"):
     LOGICAL_READERS.pop(_name, None)
+# Avro has no logical type "float". `avro_schema` adds it to every float, so that this reader is called.
 LOGICAL_READERS["float-float"] = _shorten_float
 LOGICAL_READERS.update(dict.fromkeys(("bytes-decimal", "fixed-decimal"), _read_decimal))
 LOGICAL_READERS.update(dict.fromkeys(("int-time-millis", "long-time-micros"), _read_time))
@@ -86,7 +106,11 @@ LOGICAL_READERS.update({name: _or_stored_value(read) for name, read in LOGICAL_R
 
 
 class _Choices(list[Any]):
-    """The branches of a union or the symbols of an enum. fastavro would count a damaged, negative index from the end."""
+    """The branches of a union or the symbols of an enum, as a list that rejects negative indexes.
+
+    A record stores its choice as an index. In a damaged record that index may be negative. An ordinary list would count
+    it from the end, and fastavro would return a wrong value instead of an error.
+    """
 
     def __getitem__(self, index: Any) -> Any:
         if index < 0:
@@ -114,7 +138,11 @@ def _with_choices(schema: Any) -> Any:
 
 
 def read_value(data: bytes, wrapper: Any, *, names_records: bool) -> Any:
-    """Read all of `data` with a schema from `Avro.wrapper_for_reading`. `names_records` is needed for `to_json`."""
+    """Return the one value that `data` encodes. Raises SchemaError if bytes are missing or left over.
+
+    `wrapper` is a schema from `Avro.wrapper_for_reading`. With `names_records`, a record in a union of several records
+    is returned as a pair of its name and its fields, from which `to_json` builds the JSON that names the branch.
+    """
     stream = io.BytesIO(data)
     try:
         record: Any = fastavro.schemaless_reader(
@@ -179,7 +207,12 @@ class Avro:
         return self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
 
     def _convert(self, value: Any, schema: Any, path: str, *, is_default: bool) -> Any:
-        """Return JSON as the value that fastavro writes. `is_default` marks a default, whose bytes are Latin-1."""
+        """Check parsed JSON against a type, and return the value that fastavro writes for it. Raises SchemaError.
+
+        `path` locates the value for error messages, as in `.lines.0.sku`. `is_default` means that the value is a
+        field's default from the schema, and not the user's input. Defaults follow Avro's specification: their bytes are
+        Latin-1 instead of Base64, and the branches of a union are tried in their declared order.
+        """
         schema = self.resolve(schema)
         if isinstance(schema, list):
             return self._convert_union(value, schema, path, is_default=is_default)
@@ -232,14 +265,15 @@ class Avro:
                 return branch.get("name", name), self._convert(given, branch, path, is_default=is_default)
             except SchemaError as error:
                 errors.append(error)
-        # A branch's own error is more precise, if it is clear which branch the user meant.
+        # Every branch has failed. A branch's own error is more precise than a list of all branches, so it is reported if
+        # the user clearly meant that branch: it was the only candidate, or the first attempt unwrapped the value.
         names_a_branch = bool(attempts) and attempts[0].value is not value
         if len(attempts) == 1 or names_a_branch:
             raise errors[0]
         raise unexpected(path, " or ".join(branches), value)
 
 
-class _Attempt(NamedTuple):
+class _UnionReading(NamedTuple):
     """A way to read JSON as a value of a union."""
 
     branch_name: str
@@ -247,7 +281,7 @@ class _Attempt(NamedTuple):
     """The JSON itself, or its content if it is taken for a wrapper."""
 
 
-def _union_attempts(branches: dict[str, Any], value: Any, *, is_default: bool) -> list[_Attempt]:
+def _union_attempts(branches: dict[str, Any], value: Any, *, is_default: bool) -> list[_UnionReading]:
     """Return the ways to read `value` as one of the branches, in the order in which to try them."""
     if value is None:
         names = [name for name in branches if name == "null"]
@@ -255,14 +289,15 @@ def _union_attempts(branches: dict[str, Any], value: Any, *, is_default: bool) -
         names = [name for name in branches if name != "null"]
     if not is_default:
         names.sort(key=lambda name: _branch_rank(branches[name], value))
-    attempts = [_Attempt(name, value) for name in names]
+    attempts = [_UnionReading(name, value) for name in names]
 
     may_be_wrapper = isinstance(value, dict) and len(value) == 1 and value.keys() <= branches.keys()
     if not may_be_wrapper:
         return attempts
     key, content = next(iter(value.items()))
-    unwrapped = _Attempt(key, content)
-    # A map may have a key such as "string", but hardly one that is the name of a record in the same union.
+    unwrapped = _UnionReading(key, content)
+    # `{"string": "a"}` may be a wrapper, but also a map with the key "string", so the plain readings come first. A map
+    # hardly has a key such as "shop.Refund", so for a named type the wrapper comes first.
     is_named_type = "name" in branches[key]
     if is_named_type:
         return [unwrapped, *attempts]
@@ -270,8 +305,11 @@ def _union_attempts(branches: dict[str, Any], value: Any, *, is_default: bool) -
 
 
 def _branch_rank(branch: Any, value: Any) -> int:
-    """Return when a union's branch is tried. A number becomes a date or time only if no plain integer type fits."""
-    if branch["type"] in _BITS and "logicalType" in branch and isinstance(value, Number):
+    """Return the rank of a union's branch for this value. Branches with lower ranks are tried first.
+
+    Most branches have rank 0. For a number, a date or time has rank 1, so that a plain integer type is preferred.
+    """
+    if branch["type"] in _INTEGER_BITS and "logicalType" in branch and isinstance(value, Number):
         return 1
     return _LAST_BRANCHES.get(branch["type"], 0)
 
@@ -289,7 +327,7 @@ def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:
         if schema.get("logicalType") == "uuid" and not is_default:
             UUID(value)  # Raises ValueError for other text.
         return value
-    if kind in _BITS:
+    if kind in _INTEGER_BITS:
         return _integer(value, schema)
     if kind in ("float", "double"):
         return _floating_point(value, is_single=kind == "float")
@@ -307,7 +345,7 @@ def _integer(value: Any, schema: Any) -> int:
         number = _time_units(value, logical)
     else:
         raise ValueError(value)
-    limit = 1 << (_BITS[schema["type"]] - 1)
+    limit = 1 << (_INTEGER_BITS[schema["type"]] - 1)
     if not -limit <= number < limit:
         raise ValueError(value)
     return number
@@ -355,6 +393,7 @@ def _time_units(text: str, logical: str) -> int:
     places = _FRACTION_DIGITS[unit]
     if len(fraction) > places:
         raise ValueError(text)
+    # A timestamp is an instant, so it needs a zone. A local timestamp or a time of day cannot store one.
     needs_zone = kind == "timestamp"
     if bool(zone) != needs_zone or bool(moment.tzinfo) != needs_zone:
         raise ValueError(text)
@@ -379,12 +418,13 @@ def _decimal(digits: Any, schema: Any) -> bytes:
 
 
 def _describe(schema: Any) -> str:
+    """Return what a type accepts, for the message "expected ..., not ..."."""
     kind, logical = schema["type"], schema.get("logicalType", "")
     if kind == "enum":
         return f"one of {', '.join(schema['symbols'])}"
     if logical == "decimal":
         return f"a decimal with precision {schema.get('precision', 'unlimited')} and scale {schema.get('scale', 0)}"
-    if kind in _BITS and logical:
+    if kind in _INTEGER_BITS and logical:
         zone = " with a zone" if logical.startswith("timestamp") else ""
         return f"{logical} as a number or in ISO 8601{zone}"
     if kind in ("bytes", "fixed"):

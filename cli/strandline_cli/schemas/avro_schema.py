@@ -1,4 +1,10 @@
-"""Parses Avro schemas. fastavro is stricter than registries are, so it gets only the parts that determine the encoding."""
+"""Parses the text of an Avro schema into the form that fastavro reads and writes with.
+
+Registries accept schemas that fastavro rejects, for example for a default of the wrong type or for an enum symbol that
+is not an identifier. Records with such schemas exist, and must be readable. So `Parser` first *reduces* a schema to the
+parts that determine how its values are encoded. It drops the rest, or moves it to attributes that fastavro does not
+check.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +19,7 @@ DEFAULT: Final = "uncheckedDefault"
 COLUMN_TYPE: Final = "columnType"
 """The attribute for a logical type that only Arrow columns interpret. As JSON, its values are bytes."""
 _SYMBOLS: Final = "uncheckedSymbols"
+"""The attribute that holds an enum's symbols while fastavro parses the schema."""
 _PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 _TIMESTAMPS: Final = [
     f"{zone}timestamp-{unit}" for zone in ("", "local-") for unit in ("millis", "micros", "nanos")
@@ -22,22 +29,26 @@ _LOGICAL_TYPES: Final = {
     "long": ["time-micros", *_TIMESTAMPS],
     "string": ["uuid"],
 }
+"""The logical types that each primitive type may have. `_logical_type` handles those of `bytes` and `fixed`."""
 
 
 class Parser:
-    """Parses a schema's references, and then the schema."""
+    """Parses one schema. Call `parse` for each schema that it references first, so that their named types are known."""
 
     def __init__(self) -> None:
         self.named: dict[str, Any] = {}
         """The parsed records, enums and fixed types by their full names."""
         self._declared: set[str] = set()
+        """The full names that `_reduce` has seen so far. Unlike `named`, it includes those of the current text."""
 
     def parse(self, text: str) -> Any:
-        """Return a parsed record whose only field, `value`, has this schema. Both have the same encoding.
+        """Parse a schema, and return it wrapped in a record whose only field is `value`.
 
-        Only a record keeps the named types after parsing.
+        fastavro attaches the definitions of named types only to a parsed record, and a schema may also be a union or an
+        array. The wrapping changes no data, because Avro encodes a record as just its fields.
         """
-        # Java accepts a bare NaN as a default, which becomes the string that `produce` reads.
+        # JSON has no NaN, but Java's parser accepts it as a default. `parse_constant` turns it into the string "NaN",
+        # which is how the encoder expects that value.
         field = {"name": "value", "type": self._reduce(json.loads(text, parse_constant=str), "")}
         wrapper = fastavro.parse_schema(
             {"type": "record", "name": "strandline_wrapper", "fields": [field]}, self.named
@@ -64,11 +75,13 @@ class Parser:
             return {"type": kind, "values": self._reduce(schema["values"], namespace)}
         if kind in ("record", "error", "enum", "fixed") and "name" in schema:
             return self._reduce_definition(schema, namespace)
-        # As in Java, a short name that the enclosing namespace lacks may mean a type without a namespace.
+        # Any other type refers to a named type. As in Java, a short name means the type in the enclosing namespace if
+        # there is one, and otherwise a type without a namespace.
         name = _full_name(kind, namespace)
         return name if name in self._declared else _full_name(kind, "")
 
     def _reduce_definition(self, schema: dict[str, Any], namespace: str) -> dict[str, Any]:
+        """Reduce the definition of a record, enum or fixed type, and remember that its name is declared."""
         own_namespace = schema.get("namespace")
         name = _full_name(schema["name"], namespace if own_namespace is None else own_namespace)
         self._declared.add(name)
@@ -89,7 +102,10 @@ class Parser:
 
 
 def _full_name(name: str, namespace: str) -> str:
-    """Return a name with a dot, even if it has no namespace, so that fastavro does not add the enclosing one."""
+    """Return the name with its namespace. Without a namespace, `Order` becomes `.Order`.
+
+    The leading dot keeps fastavro from adding the enclosing namespace. `shown_name` removes it again.
+    """
     return name if "." in name else f"{namespace}.{name}"
 
 

@@ -1,4 +1,12 @@
-"""Converts between JSON and Confluent's wire format. It caches schemas, and leaves all parsing to the worker process."""
+"""Converts single keys and values between JSON and Confluent's wire format.
+
+In that format, the data begins with a zero byte and a four-byte schema id. To decode it, `Codec` fetches that schema
+from the registry, caches it, and passes the schema and the data to a child process, the *worker*.
+
+Schemas and records are untrusted, and a few bytes can make a parser use unlimited time or memory. So this process never
+parses them. The kernel stops the worker when it exceeds a limit; the caller then gets a `LimitError` for that record,
+and the next record starts a new worker. `Worker` is this side of the pipe, and the module `worker` is the other side.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +25,25 @@ from strandline_cli.schemas.registry import Registry, UnavailableError
 
 MAX_RECORD_BYTES: Final = 8 << 20
 RECORD_CPU_S: Final = 2.0
-"""The limits are in CPU time, so that a busy machine decodes the same records as an idle one."""
+"""The limit for one record. It is CPU time, so that a busy machine decodes the same records as an idle one."""
 SCHEMA_CPU_S: Final = 10.0
+"""The limit for compiling one schema."""
 _MAX_SCHEMAS: Final = 100
+"""How many schemas the codec caches, and how many one worker process compiles."""
 _MAX_FAILURES: Final = 10_000
-_RETRY_S: Final = 30.0
+"""How many failed lookups are remembered. In damaged data, every record may seem to have another schema id."""
+_FAILURE_CACHE_S: Final = 30.0
 """How long a failed lookup is remembered, so that not every record repeats it."""
 HEADER_BYTES: Final = 5
+"""The size of the zero byte and the schema id."""
 
 
 class _Lookup(NamedTuple):
-    """Identifies a schema. The id alone does not, because each context of a registry has its own ids."""
+    """Identifies a schema.
+
+    A registry can have several *contexts*, each of which numbers its schemas separately. The subject selects the
+    context.
+    """
 
     schema_id: int
     subject: str
@@ -49,7 +65,10 @@ class Decoded(NamedTuple):
 
 
 def schema_id_of(data: bytes) -> int | None:
-    """Return the schema id that the data may begin with. Registries assign only positive ids."""
+    """Return the schema id at the start of a key or value, or None if the data does not start like the wire format.
+
+    Other data can look like an id by chance. Registries assign only positive ids, which rules out some of it.
+    """
     if len(data) < HEADER_BYTES or data[0] != 0:
         return None
     schema_id = int.from_bytes(data[1:HEADER_BYTES], signed=True)
@@ -64,7 +83,8 @@ class Codec:
         self._lock = threading.Lock()
         self._worker = Worker()
         self._schemas: dict[_Lookup, Schema] = {}
-        # The key None has a failure of the whole registry, which applies to every lookup.
+        # Recent failures. If the registry itself was unavailable, the failure is stored under the key None, and applies
+        # to every lookup.
         self._failures: dict[_Lookup | None, _Failure] = {}
 
     def __enter__(self) -> Self:
@@ -81,7 +101,7 @@ class Codec:
         _check_size(data)
         with self._lock:
             lookup = _Lookup(schema_id, subject)
-            schema = self._schemas.get(lookup) or self._look_up(lookup)
+            schema = self._schemas.get(lookup) or self._fetch_and_cache(lookup)
             handle = self._worker.load(schema)
             try:
                 text, name = self._worker.call(RECORD_CPU_S, "decode", handle, data[HEADER_BYTES:])
@@ -105,7 +125,7 @@ class Codec:
             data: bytes = self._worker.call(RECORD_CPU_S, "encode", handle, text, message)
         return b"\0" + schema.id.to_bytes(4) + data
 
-    def _look_up(self, lookup: _Lookup) -> Schema:
+    def _fetch_and_cache(self, lookup: _Lookup) -> Schema:
         """Fetch, compile and cache a schema. A recent failure is raised again without a request."""
         for scope in (None, lookup):
             failure = self._failures.get(scope)
@@ -118,7 +138,7 @@ class Codec:
             self._worker.load(schema)
         except SchemaError as error:
             scope = None if isinstance(error, UnavailableError) else lookup
-            self._failures[scope] = _Failure(str(error), time.monotonic() + _RETRY_S)
+            self._failures[scope] = _Failure(str(error), time.monotonic() + _FAILURE_CACHE_S)
             raise
         if len(self._schemas) >= _MAX_SCHEMAS:
             oldest = next(iter(self._schemas))
@@ -133,11 +153,15 @@ def _check_size(data: bytes) -> None:
 
 
 class Worker:
-    """The worker process, which starts at the first call and again after it has exceeded a limit."""
+    """Starts the worker process and sends requests to it. This class is not thread-safe.
+
+    The process starts with the first request. If it is stopped or exceeds a limit, the next request starts a new one,
+    which has no schemas. Callers therefore call `load` before each request that needs a schema.
+    """
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
-        # The handle of each schema that the current process has compiled.
+        # The schemas that the current process has compiled. Requests refer to each by a number, its *handle*.
         self._loaded: dict[Schema, int] = {}
 
     def load(self, schema: Schema) -> int:
@@ -147,7 +171,7 @@ class Worker:
         if len(self._loaded) >= _MAX_SCHEMAS:
             self.stop()  # The worker cannot unload a schema, so a new process takes its place.
         handle = len(self._loaded)
-        # A worker that is killed cannot remove a directory of its own.
+        # Compiling Protobuf needs files. This process owns their directory, because a killed worker could not remove it.
         with tempfile.TemporaryDirectory(prefix="strandline-schema-") as scratch:
             try:
                 self.call(SCHEMA_CPU_S, "load", handle, tuple(schema), scratch)
@@ -157,9 +181,13 @@ class Worker:
         return handle
 
     def call(self, cpu_s: float, *request: Any) -> Any:
-        """Return the result of a request; see `worker`. Raises SchemaError."""
+        """Send a request that may use `cpu_s` seconds of CPU time, and return its result. The module `worker` lists them.
+
+        Raises LimitError if the process dies, and SchemaError if it reports a failure.
+        """
         if self._process is None:
-            # -P keeps modules in the working directory from being imported. Ctrl-C does not reach a new session.
+            # -P keeps Python from importing modules in the user's working directory. The new session keeps Ctrl-C from
+            # reaching the worker, so that only this process handles it.
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "strandline_cli.schemas.worker"],
                 stdin=subprocess.PIPE,
@@ -175,6 +203,7 @@ class Worker:
             process.stdin.flush()
             reason, result = marshal.load(process.stdout)  # noqa: S302 - our own process wrote it
         except (EOFError, BrokenPipeError):
+            # The pipe has closed, so the worker has died. SIGPROF is the signal of its CPU timer.
             status = process.wait()
             self.stop()
             if status == -signal.SIGPROF:

@@ -1,6 +1,16 @@
 """Decodes whole columns of keys or values into Arrow arrays, for `strandline.read` and `strandline export`.
 
-This module needs pyarrow, so other commands must not import it.
+A *column* is the keys or the values of many records, as one binary Arrow array. All columns of a read must decode to
+the same Arrow type, so `ColumnDecoder` chooses that type once, before the first column:
+
+| the data is | its type comes from |
+|---|---|
+| bytes, text, an integer or a UUID (the *plain* formats) | the format that the user named |
+| written with a schema registry | all versions of the topic's subject, and the schemas of the sample |
+| JSON | the user's `schema`, or else the values in the sample |
+
+The *sample* is the first records of the topic. A record that does not fit the type gets an error in its own row, and
+does not fail the read. This module needs pyarrow, so other commands must not import it.
 """
 
 from __future__ import annotations
@@ -27,6 +37,7 @@ FORMATS: Final = (*PLAIN_TYPES, JSON)
 SAMPLE_RECORDS: Final = 10_000
 """How many records determine a type that neither the caller nor the registry gives."""
 SAMPLE_BYTES: Final = 32 << 20
+"""A sample also ends when it has reached this size."""
 
 
 class ColumnDecoder:
@@ -44,7 +55,7 @@ class ColumnDecoder:
         *,
         registry: Registry | None = None,
         schema: pa.Schema | pa.DataType | None = None,
-        sample: Sample = tuple,
+        sample: Sample = tuple,  # Calling `tuple` gives an empty sample.
     ) -> None:
         """Choose the type of the column.
 
@@ -66,12 +77,13 @@ class ColumnDecoder:
         try:
             json_shape = None if schema is None else _shape_of(schema)
             if registry is not None:
-                self._open_registry(registry, topic, part, read_sample(), json_shape)
+                self._use_registry_if_it_has_schemas(registry, topic, part, read_sample(), json_shape)
             if self._decode_typed is None and (format_name == JSON or json_shape is not None):
-                self._open_json(json_shape or self._infer_json(read_sample()))
+                self._use_json(json_shape or self._infer_json(read_sample()))
         except BaseException:
             self.close()
             raise
+        # Some readers cannot tell `id` from `ID`, so such fields are renamed. `decode` renames its arrays to match.
         self.type = field_names.with_distinct_names(self.type)
 
     @property
@@ -99,10 +111,13 @@ class ColumnDecoder:
         """Stop the worker process, if it is running."""
         self._worker.stop()
 
-    def _open_registry(
+    def _use_registry_if_it_has_schemas(
         self, registry: Registry, topic: str, part: str, sample: pa.Array, json_shape: Shape | None
     ) -> None:
-        """Decode with the registry, if it has a schema for the column."""
+        """Set `type` and the decoding function, if the registry knows the topic's subject or a schema id in the sample.
+
+        Otherwise both stay unchanged, so that the caller falls back to JSON or bytes.
+        """
         from strandline_cli.schemas.columnar.catalog import Catalog
         from strandline_cli.schemas.columnar.registered import RegisteredColumns
 
@@ -113,7 +128,9 @@ class ColumnDecoder:
             self.type = arrow_type(registered.shape)
             self._decode_typed = registered.decode
             return
-        # Keys are often numbers, which may begin like a schema id. For values, the registry is probably the wrong one.
+        # The registry knows none of these records. If most values still begin with a schema id, the user has probably
+        # named the wrong registry, and should get an error instead of raw bytes. Keys are exempt, because they are often
+        # binary numbers, which can look like a schema id by chance.
         has_ids = [schema_id_of(data) is not None for data in sample.to_pylist()]
         do_most_have_ids = sum(has_ids) > len(has_ids) / 2
         if part == "value" and do_most_have_ids:
@@ -129,7 +146,7 @@ class ColumnDecoder:
         except SchemaError as error:
             raise SchemaError(f"the type of the JSON cannot be inferred ({error}); pass a schema") from None
 
-    def _open_json(self, shape: Shape) -> None:
+    def _use_json(self, shape: Shape) -> None:
         self.type = arrow_type(shape)
         self._decode_typed = functools.partial(_decode_json, self._worker, shape)
 
@@ -146,6 +163,7 @@ def check_options(part: str, format_name: str | None, schema: pa.Schema | pa.Dat
 
 
 def _decode_json(worker: ColumnWorker, shape: Shape, column: pa.Array) -> DecodedColumn:
+    """Decode a column of JSON. The worker accepts no nulls, so tombstones are removed first and put back afterwards."""
     if not column.null_count:
         return worker.decode_json(column, shape, shape)
     import pyarrow.compute as pc
@@ -155,6 +173,7 @@ def _decode_json(worker: ColumnWorker, shape: Shape, column: pa.Array) -> Decode
 
 
 def _shape_of(schema: pa.Schema | pa.DataType) -> Shape:
+    """Return the user's `schema` as a shape, the form of a type that the decoders use. Raises SchemaError."""
     from strandline_cli.schemas.columnar.json_values import shape_of
 
     if not isinstance(schema, pa.Schema | pa.DataType):

@@ -1,4 +1,12 @@
-"""Encodes the keys and values of `produce` with schemas that are already registered."""
+"""Encodes the keys and values that a user gives to `produce`, with schemas that are already registered.
+
+A registry stores the versions of a schema under a name, the *subject*. By convention, the topic `orders` has the
+subjects `orders-key` and `orders-value`. The decorator `encoder_options` adds the command's options, fetches the chosen
+subjects before the first record, and passes an `Encoder` to the command.
+
+The input has one of two forms. Plain input goes through `Encoder.key` and `Encoder.value`. With `--json`, each line is
+a whole record as `consume --json` prints it, and its key and value go through `Encoder.field`.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +28,21 @@ if TYPE_CHECKING:
 
 
 class Subject(NamedTuple):
-    """A version of a subject. `message` selects a Protobuf message other than the first."""
+    """The version of a subject with which keys or values are encoded."""
 
     codec: Codec
     name: str
     schema: Schema
     message: str = ""
+    """The Protobuf message that the user chose with `--message`, or an empty string."""
 
     def encode(self, text: bytes, decoded_as: Any = None) -> bytes:
-        """Encode JSON. `decoded_as` is the schema that `consume --json` printed with it. Raises SchemaError."""
+        """Return a JSON text in the wire format. Raises SchemaError.
+
+        `decoded_as` is the description of a schema that `consume --json` printed beside the value, if any. A Protobuf
+        schema can have several messages. Unless the user chose one, the message named there is used, so that a copied
+        record keeps its type. Without either, the schema's first message is used.
+        """
         message = self.message
         if not message and isinstance(decoded_as, dict) and isinstance(decoded_as.get("name"), str):
             message = decoded_as["name"]
@@ -41,11 +55,16 @@ class Subject(NamedTuple):
 
 
 class Encoder(NamedTuple):
-    """The encodings that the user chose. The methods raise SchemaError, whose message continues "line 7 ..."."""
+    """Encodes keys and values as the user chose. A key or value for which nothing was chosen stays unchanged.
+
+    The methods raise SchemaError. Its message has no subject, as in "is not JSON", because the caller puts the position
+    in the input before it, as in "line 7 is not JSON".
+    """
 
     value_subject: Subject | None = None
     key_subject: Subject | None = None
     key_type: str | None = None
+    """One of `key_types.KEY_TYPES`, for keys without a schema. It excludes `key_subject`."""
 
     @property
     def is_active(self) -> bool:
@@ -66,7 +85,11 @@ class Encoder(NamedTuple):
         return self.value_subject.encode(text)
 
     def key(self, text: bytes | None) -> bytes | None:
-        """Encode a key as it was typed. For a subject, text is a string unless it fits the schema as JSON."""
+        """Encode a key as the user typed it.
+
+        With a subject, the text is first tried as JSON, and then as the content of a string. So `42` fits the schema
+        "long", and `alice` fits the schema "string" without quotes.
+        """
         if text is None or (self.key_subject is None and self.key_type is None):
             return text
         try:
@@ -84,7 +107,12 @@ class Encoder(NamedTuple):
         return self.key_subject.encode(as_string)
 
     def field(self, name: str, value: Any, text: bytes, decoded_as: Any) -> bytes | None:
-        """Encode the field `key` or `value` of a `--json` line. `text` is what it would be without an encoding."""
+        """Encode the key or the value of a `--json` line. `name` is "key" or "value".
+
+        `value` is the parsed JSON of that field, and `text` is what `produce` would send without an encoding.
+        `decoded_as` is None unless `consume` decoded the field. A decoded field must be encoded again, because its
+        consumers expect the original format and not JSON, so it is an error if the user chose no encoding for it.
+        """
         if name == "key":
             return self._key_field(value, text, decoded_as)
         if self.value_subject is not None:
@@ -151,10 +179,15 @@ def encoder_options(command: Command) -> Command:
 
 
 def _warn_of_other_context(chosen: Subject, topic_subject: str) -> None:
-    """Warn if consumers, which look up an id under the topic's subject, get another schema than the chosen one."""
+    """Warn if consumers would decode the records with another schema than the chosen one.
+
+    A record has only the schema's id, and each *context* (namespace) of a registry has its own ids. Consumers look the
+    id up in the context of the topic's subject. If the chosen subject is in another context, they may find an unrelated
+    schema.
+    """
     if chosen.name == topic_subject:
         return
-    # Consumers cannot decode wrongly with a schema that they do not find.
+    # If the lookup fails, consumers get an error too and not wrong data, so there is nothing to warn of.
     with contextlib.suppress(SchemaError):
         schema_for_consumers = chosen.codec.registry.by_id(chosen.schema.id, topic_subject)
         if schema_for_consumers != chosen.schema:
@@ -173,6 +206,8 @@ def _open_subject(codec: Codec, name: str, version: int | None, message: str) ->
         raise click.ClickException(f"{error}; produce only uses schemas that are registered") from None
     if message and schema.type != PROTOBUF:
         raise click.UsageError(f"--message applies only to Protobuf, but subject {name} is {schema.type}")
+    # A schema can have *rules*, which Confluent's serializers run on each record, for example to validate or encrypt a
+    # field. `produce` runs none. That deserves only a warning, unless it would expose data.
     if any(rule.startswith("ENCRYPT") for rule in rules):
         raise click.ClickException(
             f"subject {name} has a rule that encrypts data, and produce runs no rules, so it would write that data in "

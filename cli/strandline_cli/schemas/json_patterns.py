@@ -1,6 +1,14 @@
-"""Translates the patterns of a JSON Schema, which are written for JavaScript or Java, for Python's `re`.
+r"""Translates the regular expressions in a JSON Schema into the syntax of Python's `re`.
 
-The validator has no setting for another engine, and RE2 lacks lookarounds. RE2 only supplies the Unicode classes.
+Authors write these patterns for JavaScript or Java, but the `jsonschema` validator always uses `re`, which rejects some
+of their constructs. `json_schema` therefore passes each schema through `translate_patterns`. For example:
+
+    (?<year>...)    becomes    (?P<year>...)
+    [\w-.]          becomes    [\w\-.]
+    \p{Lu}          becomes    a class that lists the ranges of all uppercase letters
+
+The library RE2 knows Unicode classes such as the last one, and is used only to list their characters. It cannot replace
+`re`, because it lacks lookarounds and the validator has no setting for another engine.
 """
 
 from __future__ import annotations
@@ -15,7 +23,9 @@ _TOKEN: Final = re.compile(
     r"\\[pPux]\{[^}]*}|\\[pPc][A-Za-z]|\\k<\w+>|\\Q.*?\\E|\\.|\(\?<(?=\w)|.", re.DOTALL
 )
 _SPELLINGS: Final = {"(?<": "(?P<", r"\z": r"\Z"}
+"""Tokens that Python only spells differently: the start of a named group, and the end of the text."""
 _PROPERTY_PREFIX: Final = re.compile(r"^(Is|(?i:script|sc|general_category|gc)=)")
+"""The prefixes of a Unicode class that RE2 does not accept, as in "IsGreek" or "Script=Greek" for "Greek"."""
 _POSIX_CLASS: Final = re.compile(
     "Alnum|Alpha|ASCII|Blank|Cntrl|Digit|Graph|Lower|Print|Punct|Space|Upper|XDigit"
 )
@@ -30,9 +40,10 @@ _CATEGORIES: Final = {
     "Symbol": "S",
     "Separator": "Z",
 }
+"""RE2 knows Unicode's general categories only by their short names."""
 # The values of these keywords are data, in which "pattern" is not a keyword.
 _DATA_KEYWORDS: Final = ("const", "default", "enum", "examples")
-# The members of these keywords have names that the author chose.
+# The keys under these keywords are names that the author chose, so a key such as "pattern" or "enum" is no keyword there.
 _NAMING_KEYWORDS: Final = ("$defs", "definitions", "dependencies", "dependentSchemas", "properties")
 
 
@@ -47,7 +58,7 @@ class _Pattern(str):
 
 
 def translate_patterns(schema: Any) -> Any:
-    """Return a schema with its patterns translated."""
+    """Return a copy of a parsed schema in which each `pattern`, and each key of `patternProperties`, is translated."""
     if isinstance(schema, list):
         return [translate_patterns(item) for item in schema]
     if not isinstance(schema, dict):
@@ -98,7 +109,7 @@ def _is_hyphen_beside_set(tokens: list[str], index: int) -> bool:
 def _translate_token(token: str, *, in_class: bool) -> str:
     """Return Python's spelling of a token. `in_class` is whether the token is between square brackets."""
     if re.match(r"\\[pP].", token):  # a Unicode class, such as \p{Lu}
-        ranges = _ranges(token[2:].strip("{}"), is_negated=token[1] == "P")
+        ranges = _unicode_class_ranges(token[2:].strip("{}"), is_negated=token[1] == "P")
         if not ranges:
             return token
         return ranges if in_class else f"[{ranges}]"
@@ -116,7 +127,7 @@ def _translate_token(token: str, *, in_class: bool) -> str:
 
 
 @functools.lru_cache(maxsize=100)
-def _ranges(name: str, *, is_negated: bool) -> str:
+def _unicode_class_ranges(name: str, *, is_negated: bool) -> str:
     """Return a Unicode class as the ranges of a character class, or an empty string if the name is unknown."""
     import re2
 
@@ -127,7 +138,8 @@ def _ranges(name: str, *, is_negated: bool) -> str:
         members = rf"\p{{{_CATEGORIES.get(name, name)}}}"
     negation = "^" if is_negated else ""
     try:
-        # All characters are in order, so each run of consecutive matches is one range.
+        # The searched text has every character in the order of the code points. So each match is a run of consecutive
+        # members of the class, and its first and last characters give one range.
         runs = re2.findall(f"[{negation}{members}]+".encode(), _all_characters())
     except re2.error:
         return ""
@@ -140,4 +152,5 @@ def _ranges(name: str, *, is_negated: bool) -> str:
 
 @functools.cache
 def _all_characters() -> bytes:
+    """Return every Unicode character in ascending order, as UTF-8. Surrogates cannot be encoded, and are left out."""
     return "".join(map(chr, range(sys.maxunicode + 1))).encode(errors="ignore")

@@ -1,4 +1,9 @@
-"""JSON Schema. The data is JSON already, so only encoding checks it against the schema, as in Confluent's Java client."""
+"""Decodes and encodes records whose registered schema is a JSON Schema. It runs in the worker process.
+
+After the schema id, such a record is ordinary JSON. Decoding therefore only checks the syntax and removes whitespace.
+Encoding also validates the value against the schema, so that `produce` writes no record that violates it. Confluent's
+Java client likewise validates only when it writes.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ class JsonSchema:
         data = _compact(text, unique_names=True)
         try:
             with localcontext(prec=_MAX_QUOTIENT_DIGITS):
-                error = best_match(self._validator.iter_errors(_loads(data)))
+                error = best_match(self._validator.iter_errors(_parse_with_decimals(data)))
         except re.error as unsupported:
             raise SchemaError(
                 f"the pattern {unsupported.pattern!r} is not supported ({unsupported.msg})"
@@ -51,6 +56,7 @@ class JsonSchema:
 
     @functools.cached_property
     def _validator(self) -> Any:
+        """The validator for the schema and its references. A schema that names no dialect is read as draft 7."""
         from jsonschema import Draft7Validator, validators
         from referencing import Registry, Resource
         from referencing.jsonschema import DRAFT7, specification_with
@@ -59,12 +65,12 @@ class JsonSchema:
             dialect = contents.get("$schema", "") if isinstance(contents, dict) else ""
             return specification_with(dialect, default=DRAFT7).create_resource(contents)
 
-        root = translate_patterns(_loads(self._schema.text))
+        root = translate_patterns(_parse_with_decimals(self._schema.text))
         base = resource(root).id() or ""
         resources = []
         for name, text in self._schema.references:
             # A `$ref` may use the reference's name as it is, or resolved against the root's `$id`.
-            reference = resource(translate_patterns(_loads(text)))
+            reference = resource(translate_patterns(_parse_with_decimals(text)))
             resources += [(name, reference), (urljoin(base, name), reference)]
         # A registry without a `retrieve` function never opens a URL or a file.
         registry: Registry[Any] = Registry().with_resources(resources)
@@ -73,17 +79,20 @@ class JsonSchema:
 
 
 def _compact(text: bytes, *, unique_names: bool = False) -> bytes:
+    """Return JSON without whitespace. With `unique_names`, an object that repeats a name is an error."""
     try:
         return exact_json.dumps(exact_json.loads(text, unique_names=unique_names))
     except ValueError as error:
         raise SchemaError(f"it is not valid JSON ({error})") from None
 
 
-def _loads(text: str | bytes) -> Any:
-    """Parse JSON without floats, in which 19.99 is not a multiple of 0.01."""
+def _parse_with_decimals(text: str | bytes) -> Any:
+    """Parse JSON for the validator, with Decimal instead of float. As floats, 19.99 is not a multiple of 0.01."""
 
     def number(digits: str) -> Decimal | int:
         value = Decimal(digits)
+        # In JSON Schema, 2.0 and 1e3 are integers, but the validator does not take a Decimal for one. The limit on the
+        # exponent keeps a number such as 1e999999999 from being expanded.
         return int(value) if value.adjusted() < 100 and value == value.to_integral_value() else value
 
     return json.loads(text, parse_float=number)

@@ -1,4 +1,15 @@
-"""The options that turn decoding on. They have no environment variables, and no properties file can set them."""
+"""Defines the command-line options for a schema registry and for key types, and connects to the registry that they name.
+
+`--schema-registry` gives the URL. The password and the TLS settings come from the file of
+`--schema-registry-properties`, because other users can see a command's arguments. That file uses the setting names of
+Confluent's clients, so an application's existing file works:
+
+    schema.registry.basic.auth.user.info=alice:secret
+    schema.registry.ssl.ca.location=/etc/registry/ca.crt
+
+The prefix `schema.registry.` is optional. Only the command line turns decoding on: the options have no environment
+variables, and no properties file can set them.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +47,11 @@ key_type_option = click.option(
 
 
 def registry_options(purpose: str) -> Callable[[Command], Command]:
-    """Add the options that select a schema registry, and pass `codec`, which is None without them."""
+    """Return a decorator that adds the two registry options to a command. `purpose` is the help of `--schema-registry`.
+
+    Instead of the options, the command gets the argument `codec`. It is a `Codec` for the registry, which is closed
+    when the command returns, or None if the user named no registry.
+    """
 
     def add(command: Command) -> Command:
         @functools.wraps(command)
@@ -62,7 +77,11 @@ def registry_options(purpose: str) -> Callable[[Command], Command]:
 
 
 def open_registry(text: str, properties: Path | None) -> Registry:
-    """Return a registry that responds and accepts the credentials. Raises ClickException."""
+    """Return a client for the registry at the URL `text`, with the credentials in the file `properties`.
+
+    One request is sent right away, so that a wrong URL or password is reported once, and not for every record. Raises
+    ClickException.
+    """
     url = _parse_url(text.strip())
     try:
         values = _read_settings(properties) if properties is not None else {}
@@ -82,6 +101,7 @@ def open_registry(text: str, properties: Path | None) -> Registry:
 
 
 def _parse_url(text: str) -> str:
+    """Return the user's URL with a scheme and without a trailing slash. Raises UsageError."""
     if "@" in text:
         raise click.UsageError(
             "--schema-registry must not contain a password, because other users can see a command's arguments; write "
@@ -101,7 +121,8 @@ def _parse_url(text: str) -> str:
 def _read_settings(path: Path) -> dict[str, str]:
     """Return the registry's settings without their prefix. Raises ValueError."""
     stored = client_settings.read_properties(path)
-    # In an application's file, the TLS settings without the prefix are those for the brokers.
+    # A file that also configures a Kafka client has the brokers' TLS settings under "ssl.". They must not be used for the
+    # registry, so in such a file only the TLS settings with the prefix apply.
     is_shared = "bootstrap.servers" in stored or "security.protocol" in stored
     values = {name: value for name, value in stored.items() if not (is_shared and name.startswith("ssl."))}
     values |= {
@@ -136,6 +157,7 @@ def _tls_context(values: dict[str, str]) -> ssl.SSLContext:
     try:
         chain = security.read_pem(values, "ssl.certificate")
         if chain:
+            # Without a separate key, the certificate's PEM text must include the key.
             key = security.read_pem(values, "ssl.key") or chain
             security.load_certificate(context, chain, key, values.get("ssl.key.password"))
     except (OSError, ValueError) as error:
