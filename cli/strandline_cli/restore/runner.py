@@ -11,7 +11,7 @@ user through the *restore status*, an annotation of the ClusterState, which has 
 | Restoring | An attempt is copying the source. |
 | Stalled | The last attempt failed, and the status says why. Another attempt follows. |
 | Completed | The source is restored, so the brokers may start. |
-| Skipped | There was nothing to restore, so the brokers start empty. An error never leads here. |
+| Skipped | There is no source, or the user turned the restore off. The brokers start empty. No error leads here. |
 
 Each write succeeds only if the stored status is still the one that this attempt last read or wrote. If the controller
 has cancelled the restore, or another process has taken it over, the next write fails, so this attempt never completes.
@@ -183,11 +183,11 @@ class Attempt:
         self._status = state.restore
         """The status that this attempt last read or wrote. The next write requires that it is still stored."""
         self._started_at_ms = platform.now_ms()
-        former = state.restore.fields
+        former_fields = state.restore.fields
         # Each write replaces the whole status. These fields must outlast a phase and an attempt, so every write repeats
         # them.
         self._lasting_fields = {
-            name: former.get(name) for name in ("attempt", "sourceClusterId", "asOf", "startTime")
+            name: former_fields.get(name) for name in ("attempt", "sourceClusterId", "asOf", "startTime")
         }
 
     async def run(self) -> bool:
@@ -227,14 +227,14 @@ class Attempt:
         # Only the check is needed here. It raises StalledError if the cluster has run, and so may have its own records.
         await unstarted_partition_sets(self._store, self._cluster.name)
         check_pinned(self._spec, self._status)
-        own_bucket = await self._other_clusters(self._platform.bucket)
+        own_bucket_clusters = await self._other_clusters(self._platform.bucket)
         async with contextlib.AsyncExitStack() as stack:
-            source_bucket, clusters = self._platform.bucket, own_bucket
+            source_bucket, clusters = self._platform.bucket, own_bucket_clusters
             if self._spec.source is not None:
                 source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
                 clusters = await self._other_clusters(source_bucket)
             if self._spec.as_of:
-                source = await self._source_at_earlier_time(source_bucket, own_bucket)
+                source = await self._source_at_earlier_time(source_bucket, own_bucket_clusters)
                 await self._restore(source, warnings=[])
                 return
             chosen = choose_source(self._cluster, clusters, self._status.source_cluster_id)
@@ -242,7 +242,9 @@ class Attempt:
                 await self._start_empty(clusters)
                 return
             source = source_of(source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None)
-            await self._restore(source, warnings=list(passed_over(self._cluster, chosen, own_bucket)))
+            await self._restore(
+                source, warnings=list(passed_over(self._cluster, chosen, own_bucket_clusters))
+            )
 
     async def _other_clusters(self, bucket: ObjectStore) -> list[StoredCluster]:
         """Return the clusters in a bucket, without the new cluster itself."""
@@ -276,7 +278,7 @@ class Attempt:
         await self._complete(restore, warnings)
 
     async def _source_at_earlier_time(
-        self, bucket: ObjectStore, own_bucket: Sequence[StoredCluster]
+        self, bucket: ObjectStore, own_bucket_clusters: Sequence[StoredCluster]
     ) -> Source:
         """Return the source as it was at the time `spec.bootstrap.asOf`.
 
@@ -298,7 +300,7 @@ class Attempt:
             cluster_id = chosen.cluster_id
         identity = identity_of(self._cluster)
         source = await past.source(cluster_id, identity=identity, is_elsewhere=self._spec.source is not None)
-        check_not_forgotten(source, own_bucket, identity, self._spec.replaces)
+        check_not_forgotten(source, own_bucket_clusters, identity, self._spec.replaces)
         return source
 
     async def _check_spec_unchanged(self) -> None:

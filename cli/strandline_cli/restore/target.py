@@ -168,8 +168,8 @@ def _with_lost_topics_marked(
     """Return the topics, with a problem for each one that the point names but that has no topic manifest.
 
     This is for a restore of an earlier time, where the old version of a manifest may have expired. The point proves
-    that the topic existed. One case is harmless: if the topic has no records and the inventories miss nothing of it, it
-    was created just before. It gets no problem, so the restore skips it and names it in the report.
+    that the topic existed. One case is harmless: a topic that has no records and is newer than the inventories. It gets
+    no problem, so the restore skips it and names it in the report.
     """
     incomplete = {item.parsed.topic for item in inventory.missing if item.parsed}
     by_keys = {topic.keys: topic for topic in topics}

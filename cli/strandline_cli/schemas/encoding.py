@@ -152,12 +152,12 @@ def encoder_options(command: Command) -> Command:
                 )
             return command(encoder=Encoder(key_type=key_type), **options)
         name = f"{options['topic']}-value" if subject is None else subject
-        values = _open_subject(codec, name, schema_version, message or "")
-        keys = None if key_subject is None else _open_subject(codec, key_subject, None, "")
-        _warn_of_other_context(values, f"{options['topic']}-value")
-        if keys is not None:
-            _warn_of_other_context(keys, f"{options['topic']}-key")
-        return command(encoder=Encoder(values, keys, key_type), **options)
+        subject_for_values = _open_subject(codec, name, schema_version, message or "")
+        subject_for_keys = None if key_subject is None else _open_subject(codec, key_subject, None, "")
+        _warn_of_other_context(subject_for_values, f"{options['topic']}-value")
+        if subject_for_keys is not None:
+            _warn_of_other_context(subject_for_keys, f"{options['topic']}-key")
+        return command(encoder=Encoder(subject_for_values, subject_for_keys, key_type), **options)
 
     decorated: Command = run
     for option in (

@@ -1,8 +1,14 @@
-"""Compiles a Protobuf schema. Registries serve `.proto` text, and not all of them can serve descriptors instead.
+"""Compiles the text of a Protobuf schema into *descriptors*, from which Google's runtime builds message classes.
 
-Registries accept schemas that protoc and the Python runtime reject. So `proto_text` first reduces the text and adds a
-unique suffix to each name, protoc compiles the result, and this module removes the suffixes from the descriptors.
-A *scope* is the descriptor of a file or of a message. Both can declare messages, enums and extensions.
+Registries serve `.proto` text, and not all of them can serve descriptors instead. They also accept schemas that the
+compiler protoc and the Python runtime reject. Records with such schemas must still be readable, so it takes four steps:
+
+1. `proto_text` removes what does not affect the encoding, and adds a unique suffix to names that could collide.
+2. protoc compiles the result in a scratch directory.
+3. `compile_files` removes the suffixes from the descriptors.
+4. `adapt_to_runtime` changes what the runtime would still reject.
+
+In this module, a *scope* is the descriptor of a file or of a message. Both can declare messages, enums and extensions.
 """
 
 from __future__ import annotations
@@ -23,9 +29,12 @@ from strandline_cli.schemas import proto_text
 from strandline_cli.schemas.model import Schema, SchemaError
 
 _ROOT: Final = "strandline-root.proto"
+"""The file name for the schema's own text, which has no name in the registry."""
 _DESCRIPTOR: Final = "google/protobuf/descriptor.proto"
 _FILE_NAME: Final = re.compile(r"\w[\w.-]*(/\w[\w.-]*)*", re.ASCII)
-# Registries know Google's and Confluent's files without a reference. Source of the field numbers: confluent-kafka 2.16.
+"""The names of references that are used. Each becomes a path in the scratch directory, so it must not lead out of it."""
+# A schema may import these files of Confluent without a reference, because registries have them built in. The field
+# numbers are those of confluent-kafka 2.16.
 _CONFLUENT: Final = {
     "confluent/meta.proto": """syntax = "proto3"; package confluent;
         message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
@@ -38,12 +47,17 @@ _CONFLUENT: Final = {
 
 
 def compile_files(schema: Schema, scratch: Path) -> list[Any]:
-    """Return the descriptors of all files. Each follows its imports, so the root is the last one."""
-    sources, missing = _sources(schema)
+    """Return the descriptors of the schema and of all files that it imports. Raises SchemaError.
+
+    Each file comes after its imports, so the schema itself is the last one. `scratch` is an empty directory.
+    """
+    sources, missing = _collect_sources(schema)
     try:
         files = _run_protoc(sources, scratch)
     except SchemaError as error:
         message = _without_suffix(str(error)).rstrip(".")
+        # An unavailable import was removed, which is harmless unless the schema uses its types. protoc then reports only
+        # an unknown type, so the message names the likely cause.
         if missing:
             message += f"; the import {missing[0]!r} is not a relative file name among its references"
         raise SchemaError(message) from None
@@ -53,10 +67,15 @@ def compile_files(schema: Schema, scratch: Path) -> list[Any]:
 
 
 def adapt_to_runtime(files: list[Any]) -> None:
-    """Change the descriptors so that a pool accepts them. This changes which messages have an index."""
+    """Change the descriptors in place, so that the runtime's descriptor pool accepts them.
+
+    This adds messages, and turns others into map entries. Records select their message by its position in the schema,
+    so the caller must note those positions first.
+    """
     scopes = list(_scopes(files))
     for _, scope in scopes:
-        # `proto_text` has put this marker in the place of the option `map_entry`. A file's options lack the attribute.
+        # protoc rejects the option `map_entry` in text, so `proto_text` has replaced it with this harmless option. Now
+        # the real one can be set. `getattr` is needed because the options of a file lack the attribute.
         if getattr(scope.options, "no_standard_descriptor_accessor", False):
             scope.options.map_entry = True
     new_names = _move_colliding_enums(scopes)
@@ -67,9 +86,10 @@ def adapt_to_runtime(files: list[Any]) -> None:
 
 
 def _move_colliding_enums(scopes: list[tuple[str, Any]]) -> dict[str, str]:
-    """Wrap each enum whose values collide with other names in a message. Return the new full names by the old ones.
+    """Move each enum whose values collide with other names into a new message. Return a map from old to new full names.
 
-    Java scopes a value by its enum, but this runtime scopes it by the enum's parent.
+    For example, two enums in one file may both have the value UNKNOWN. Java accepts that, because a value belongs to
+    its enum. In this runtime, a value belongs to the enum's parent, so the second enum needs a parent of its own.
     """
     used_names = set()
     for prefix, scope in scopes:
@@ -80,7 +100,7 @@ def _move_colliding_enums(scopes: list[tuple[str, Any]]) -> dict[str, str]:
         for enum in list(scope.enum_type):
             value_names = {f"{prefix}.{value.name}" for value in enum.value}
             if value_names & used_names:
-                parent = _children(scope).add(name=f"{enum.name}_Scope", enum_type=[enum])
+                parent = _messages_in(scope).add(name=f"{enum.name}_Scope", enum_type=[enum])
                 parent.enum_type[0].name = parent.name
                 new_names[f"{prefix}.{enum.name}"] = f"{prefix}.{parent.name}.{parent.name}"
                 scope.enum_type.remove(enum)
@@ -94,10 +114,10 @@ def _scopes(files: list[Any]) -> Iterator[tuple[str, Any]]:
     while pending:
         name, scope = pending.pop()
         yield name, scope
-        pending += [(f"{name}.{child.name}", child) for child in _children(scope)]
+        pending += [(f"{name}.{child.name}", child) for child in _messages_in(scope)]
 
 
-def _children(scope: Any) -> Any:
+def _messages_in(scope: Any) -> Any:
     return scope.message_type if isinstance(scope, descriptor_pb2.FileDescriptorProto) else scope.nested_type
 
 
@@ -110,7 +130,11 @@ def _without_suffix(text: str) -> str:
 
 
 def _restore_names(scope: Any) -> None:
-    """Remove the suffixes. A field loses a JSON name that could also mean another field."""
+    """Remove the suffixes from the names in a scope.
+
+    JSON may spell a field with its name or with its JSON name (`order_id` or `orderId`). If a JSON name could also mean
+    another field, the field keeps only its own name.
+    """
     for enum in scope.enum_type:
         for value in enum.value:
             value.name = _without_suffix(value.name)
@@ -130,13 +154,16 @@ def _restore_names(scope: Any) -> None:
             spellings[name] += 1
 
 
-def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
-    """Return the text of each file, so that protoc has no reason to look for one elsewhere, and the missing imports."""
+def _collect_sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
+    """Return the reduced text of the schema and of all files that it imports, by file name, and the missing imports.
+
+    Imports that are missing are removed from the text, so protoc has no reason to look for a file anywhere else.
+    """
     references = {name: text for name, text in schema.references if _FILE_NAME.fullmatch(name)}
     references[_ROOT] = schema.text
 
     def text_of(name: str) -> str | None:
-        return references[name] if name in references else _built_in(name)
+        return references[name] if name in references else _built_in_text(name)
 
     def is_available(name: str) -> bool:
         return text_of(name) is not None
@@ -151,7 +178,7 @@ def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
             continue
         if name == _DESCRIPTOR:
             # protoc interprets options with this file, so its names must stay.
-            sources[name] = _built_in(name) or ""
+            sources[name] = _built_in_text(name) or ""
             continue
         text = text_of(name)
         if text is None:
@@ -163,7 +190,8 @@ def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
     return sources, missing
 
 
-def _built_in(name: str) -> str | None:
+def _built_in_text(name: str) -> str | None:
+    """Return the text of one of Google's or Confluent's standard files, or None for any other name."""
     if re.fullmatch(r"google/protobuf/\w+\.proto", name):
         file = resources.files("grpc_tools") / "_proto" / name
     elif re.fullmatch(r"google/type/\w+\.proto", name):
@@ -174,11 +202,13 @@ def _built_in(name: str) -> str | None:
 
 
 def _run_protoc(sources: dict[str, str], scratch: Path) -> list[Any]:
+    """Compile the sources in `scratch`, and return their descriptors. Raises SchemaError for protoc's first error."""
     folder, output, log = scratch / "sources", scratch / "descriptors", scratch / "log"
     for name, text in sources.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, "utf-8")
-    # protoc runs in this process, and writes its errors directly to file descriptor 2.
+    # protoc runs as C++ code in this process, and writes its errors directly to file descriptor 2. To read them, that
+    # descriptor points to a file while protoc runs.
     stderr = os.dup(2)
     try:
         with log.open("wb") as file:

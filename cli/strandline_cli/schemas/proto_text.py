@@ -1,12 +1,18 @@
-"""Reduces `.proto` text to what determines the encoding, because protoc is stricter than registries are.
+"""Rewrites `.proto` text so that the compiler protoc accepts it, without changing how its messages are encoded.
 
-Options, services, reserved names and unavailable imports are removed. Each field, oneof and enum value gets a unique
-suffix, because protoc rejects names that would collide in generated code. Line numbers stay, for protoc's messages.
+Registries accept schemas that protoc rejects, so `proto_compiler` first has this module *reduce* each file:
+
+- Most options, all services and reserved names, and unavailable imports are removed, because no record depends on them.
+- Each field, oneof and enum value gets a unique suffix, because protoc rejects names that would collide in generated
+  code, such as `order_id` and `orderId`. `proto_compiler` removes the suffixes after compiling.
+
+For example:
 
     string id = 1 [deprecated = true];    becomes    string idZq0Zq = 1 ;
 
-The text is split into tokens, and the tokens into statements. Reducing a statement gives one replacement for each of its
-tokens, which is written at that token's position. An empty replacement removes the token.
+The text is split into tokens, and the tokens into statements. Reducing a statement gives one replacement for each of
+its tokens, and an empty replacement removes the token. Each replacement is written at its token's position, so the line
+numbers in protoc's messages still match the user's schema.
 """
 
 from __future__ import annotations
@@ -16,7 +22,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 SUFFIX: Final = re.compile(r"Zq\d+Zq")
-"""The suffix of a name. It has no underscore, so it is the same in the field's JSON name."""
+"""Matches the suffix of a name. It has no underscore, so it stays the same when protoc derives the field's JSON name."""
 # A comment, a string, a word, or any other visible character.
 _TOKEN: Final = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|\w+|\S""", re.DOTALL
@@ -24,12 +30,17 @@ _TOKEN: Final = re.compile(
 _NEEDED_OPTION: Final = re.compile(
     r"(packed|json_name|message_set_wire_format|features(\.(?!enforce_naming_style)\w+)?)=|allow_alias=true"
 )
-# Confluent's registry spells out the entry type of a map, which protoc rejects. An option without effect marks it instead.
+"""Matches the options that are kept, because the bytes, the JSON or the validity of the schema depend on them."""
+# A map is encoded as a list of entry messages. Confluent's registry writes those messages out, with the option
+# `map_entry`, which protoc rejects in text. This option has no effect on the encoding, and marks them until they are
+# compiled.
 _MAP_MARKER: Final = "no_standard_descriptor_accessor"
 _OPTIONS_EXTENSION: Final = re.compile(r"extend\.?google\.protobuf\.\w+Options\{")
+"""Matches the start of a block that declares custom options."""
 # From edition 2024 on, protoc checks the style of names, which the suffixes violate.
 _ANY_NAMING_STYLE: Final = "option features.enforce_naming_style = STYLE_LEGACY;"
 _NESTING: Final = {"{": 1, "[": 1, "}": -1, "]": -1}
+"""How each bracket changes the depth of nesting."""
 
 
 class Reduced(NamedTuple):
@@ -40,7 +51,11 @@ class Reduced(NamedTuple):
 
 
 def reduce(text: str, is_available: Callable[[str], bool], numbers: Iterator[int]) -> Reduced:
-    """Reduce one file. `numbers` are for the suffixes, and must not repeat among the files of a schema."""
+    """Return the reduced text of one file, and the names that it imports.
+
+    `is_available` returns whether an imported file can be supplied. `numbers` provides the numbers for the suffixes.
+    All files of a schema must share that iterator, so that no suffix repeats.
+    """
     text = text.removeprefix("\ufeff")
     matches = [match for match in _TOKEN.finditer(text) if not match[0].startswith(("//", "/*"))]
     edited: list[str] = []
@@ -49,6 +64,8 @@ def reduce(text: str, is_available: Callable[[str], bool], numbers: Iterator[int
         if statement[0] == "import" and "=" not in statement:
             # Adjacent strings form one name.
             name = "".join(token[1:-1] for token in statement if token[0] in "\"'")
+            # An import is dropped if it is a repetition, if it only serves options (`import option`), or if its file is
+            # missing.
             is_kept = name not in imports and "option" not in statement and is_available(name)
             edited += statement if is_kept else _removed(statement)
             imports.append(name)
@@ -70,7 +87,11 @@ def _replace_tokens(text: str, matches: list[re.Match[str]], replacements: list[
 
 
 def _statements(tokens: list[str]) -> Iterator[list[str]]:
-    """Split tokens after each `;`, `{` and `}`. Option values, and blocks that are removed, are not split."""
+    """Split tokens into statements, each of which ends with `;`, `{` or `}`.
+
+    So `message A { int32 id = 1; }` gives three statements. An option's value in braces and a block that will be
+    removed each stay within one statement, so that they can be removed as a whole.
+    """
     statement: list[str] = []
     depth = 0  # The number of open brackets and braces within the current statement.
     for token in tokens:
@@ -86,6 +107,7 @@ def _statements(tokens: list[str]) -> Iterator[list[str]]:
 
 
 def _is_unneeded_block(statement: list[str]) -> bool:
+    """Return whether a statement begins a service or a declaration of custom options."""
     is_service = statement[0] == "service" and statement[2:3] == ["{"]
     return is_service or _OPTIONS_EXTENSION.match("".join(statement[:8])) is not None
 
@@ -99,14 +121,14 @@ def _next_suffix(numbers: Iterator[int]) -> str:
 
 
 def _reduce_statement(statement: list[str], numbers: Iterator[int]) -> list[str]:
-    """Return one replacement for each token."""
+    """Return one replacement for each token of a statement other than an import."""
     keyword = statement[0]
     if keyword == ";":
         # After an option with a value in braces, `;` is a statement of its own, which protoc rejects in a oneof.
         return _removed(statement)
     if _is_unneeded_block(statement):
         return _removed(statement)
-    # An enum value may have the name of a keyword, as in `reserved = 1;` or `option = 2;`.
+    # An enum value may be named like a keyword, as in `reserved = 1;` or `option = 2;`. The checks for `=` keep those.
     if keyword == "reserved" and "=" not in statement:
         return _removed(statement)
     if keyword == "option" and statement[1:2] != ["="]:
@@ -153,7 +175,7 @@ def _reduce_declaration(statement: list[str], numbers: Iterator[int]) -> list[st
 
 
 def _needed_options(tokens: list[str]) -> str:
-    """Reduce the options between a field's brackets."""
+    """Return the options to keep, in brackets, given the tokens between a field's brackets. The result may be empty."""
     options: list[list[str]] = [[]]
     depth = 0
     for word in tokens:

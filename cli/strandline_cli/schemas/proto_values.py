@@ -1,7 +1,15 @@
-"""Checks JSON before the Protobuf library reads it, because the library changes many values that do not fit.
+"""Checks the JSON that a user wants to encode as Protobuf, before Google's library reads it.
 
-For example, it skips characters that are not Base64, truncates 1.5 for an enum, and reads `[]` as an empty message. The
-functions here take the result of `exact_json.loads`, and return a form that the library stores exactly.
+The library silently changes many values that do not fit. For example, it skips characters that are not Base64,
+truncates 1.5 for an enum, and reads `[]` as an empty message. `produce` would then write other data than the user gave
+it.
+
+`checked_message` walks the result of `exact_json.loads` together with the message's descriptor. It raises SchemaError
+for a value that does not fit, and otherwise returns the JSON in a form that the library stores exactly. In every
+function, `path` locates the value for error messages, as in `.lines.0.sku`.
+
+Most messages are JSON objects. The exceptions are Google's *well-known types*, such as Timestamp, which have their own
+forms.
 """
 
 from __future__ import annotations
@@ -19,7 +27,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from strandline_cli.client.exact_json import Number
 from strandline_cli.schemas.scalars import from_base64, mismatch, to_float, unexpected
 
-_INTEGERS: Final = {
+_INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT32: range(-(2**31), 2**31),
     FieldDescriptor.CPPTYPE_ENUM: range(-(2**31), 2**31),
     FieldDescriptor.CPPTYPE_INT64: range(-(2**63), 2**63),
@@ -33,6 +41,7 @@ _EXPECTED: Final = {
     FieldDescriptor.TYPE_FLOAT: "a number in the range of a float",
     FieldDescriptor.TYPE_STRING: "a string",
 }
+"""What each type accepts, for the message "expected ..., not ..."."""
 # The well-known types whose JSON is a string, with the pattern of that string and an example.
 _TEXT_TYPES: Final = {
     "google.protobuf.Duration": (r"[+-]?\d+(\.\d{0,9}0*)?s", "1.000000001s"),
@@ -43,15 +52,17 @@ _TEXT_TYPES: Final = {
     ),
 }
 _JSON_TYPES: Final = ("google.protobuf.Struct", "google.protobuf.Value", "google.protobuf.ListValue")
+"""The well-known types that hold arbitrary JSON."""
 _ANY: Final = "google.protobuf.Any"
 _WRAPPERS_FILE: Final = "google/protobuf/wrappers.proto"
+"""The file of the well-known types that wrap one scalar, such as Int32Value. Their JSON is just that scalar."""
 
 
 def checked_message(value: Any, descriptor: Any, path: str) -> Any:
-    """Check the JSON of a message. Raises SchemaError."""
+    """Return the JSON of a message in the form for the library. Raises SchemaError if it does not fit the descriptor."""
     name = descriptor.full_name
     if descriptor.file.name == _WRAPPERS_FILE:
-        return _checked_item(value, descriptor.fields_by_name["value"], path)
+        return _checked_single_value(value, descriptor.fields_by_name["value"], path)
     if name in _JSON_TYPES:
         return _checked_json(value, path)
     if name in _TEXT_TYPES:
@@ -67,7 +78,10 @@ def checked_message(value: Any, descriptor: Any, path: str) -> Any:
 
 
 def _checked_members(value: dict[str, Any], descriptor: Any, path: str) -> dict[str, Any]:
-    """Check the members of an ordinary message. A field has two spellings, and may appear with only one of them."""
+    """Check the JSON object of an ordinary message.
+
+    A field may be spelled with its name or with its JSON name (`order_id` or `orderId`), but not with both at once.
+    """
     name = descriptor.full_name
     fields = _fields_by_spelling(descriptor)
     checked: dict[str, Any] = {}
@@ -87,6 +101,7 @@ def _checked_members(value: dict[str, Any], descriptor: Any, path: str) -> dict[
 
 @functools.lru_cache(maxsize=1000)
 def _fields_by_spelling(descriptor: Any) -> dict[str, Any]:
+    """Return a message's fields by each key that JSON may use. An extension's key is its full name in brackets."""
     fields = {spelling: field for field in descriptor.fields for spelling in (field.name, field.json_name)}
     if descriptor.is_extendable:
         fields |= {
@@ -96,6 +111,7 @@ def _fields_by_spelling(descriptor: Any) -> dict[str, Any]:
 
 
 def _checked_any(value: dict[str, Any], pool: Any, path: str) -> dict[str, Any]:
+    """Check an Any, which holds a message of the type that its member "@type" names."""
     members = dict(value)
     url = members.pop("@type", None)
     try:
@@ -126,13 +142,14 @@ def _checked_json(value: Any, path: str) -> Any:
 
 
 def _checked_field(value: Any, field: Any, path: str) -> Any:
+    """Check the whole value of a field, which may be a map, a list or a single value."""
     if field.message_type and field.message_type.GetOptions().map_entry:
         return _checked_map(value, field.message_type.fields_by_name, path)
     if not field.is_repeated:
-        return _checked_item(value, field, path)
+        return _checked_single_value(value, field, path)
     if not isinstance(value, list):
         raise unexpected(path, "an array", value)
-    return [_checked_item(item, field, f"{path}.{index}") for index, item in enumerate(value)]
+    return [_checked_single_value(item, field, f"{path}.{index}") for index, item in enumerate(value)]
 
 
 def _checked_map(value: Any, entry_fields: Any, path: str) -> dict[str, Any]:
@@ -140,15 +157,16 @@ def _checked_map(value: Any, entry_fields: Any, path: str) -> dict[str, Any]:
         raise unexpected(path, "a JSON object", value)
     checked = {}
     for key, item in value.items():
-        if entry_fields["key"].cpp_type in _INTEGERS:
-            key = str(_checked_item(key, entry_fields["key"], path))
+        # JSON keys are strings, so "1" and "01" are different keys for the same integer. Normalizing reveals that.
+        if entry_fields["key"].cpp_type in _INTEGER_RANGES:
+            key = str(_checked_single_value(key, entry_fields["key"], path))
         if key in checked:
             raise mismatch(path, f"the map has the key {key} twice")
-        checked[key] = _checked_item(item, entry_fields["value"], f"{path}.{key}")
+        checked[key] = _checked_single_value(item, entry_fields["value"], f"{path}.{key}")
     return checked
 
 
-def _checked_item(value: Any, field: Any, path: str) -> Any:
+def _checked_single_value(value: Any, field: Any, path: str) -> Any:
     if field.message_type:
         return checked_message(value, field.message_type, path)
     try:
@@ -168,14 +186,16 @@ def _scalar(value: Any, field: Any) -> Any:
             return value
         if field.type == field.TYPE_BYTES:
             return _normalized_base64(value)
+    # Protobuf's JSON mapping allows a number to be written as a string too.
     digits = value.text if isinstance(value, Number) else value
-    if isinstance(digits, str) and field.cpp_type in _INTEGERS:
+    if isinstance(digits, str) and field.cpp_type in _INTEGER_RANGES:
         exact = Decimal(digits)
-        allowed = _INTEGERS[field.cpp_type]
+        allowed = _INTEGER_RANGES[field.cpp_type]
         if allowed.start <= exact < allowed.stop and exact == int(exact):
             return int(exact)
     if isinstance(digits, str) and field.type in (field.TYPE_FLOAT, field.TYPE_DOUBLE):
         number = to_float(digits, is_single=field.type == field.TYPE_FLOAT)
+        # The library takes the other values only as the strings "NaN", "Infinity" and "-Infinity".
         return number if math.isfinite(number) else json.dumps(number)
     raise ValueError(field.name)
 
@@ -193,7 +213,7 @@ def _normalized_base64(text: str) -> str:
 def _describe(field: Any) -> str:
     if field.enum_type:
         return f"one of {', '.join(field.enum_type.values_by_name)}"
-    if field.cpp_type in _INTEGERS:
-        allowed = _INTEGERS[field.cpp_type]
+    if field.cpp_type in _INTEGER_RANGES:
+        allowed = _INTEGER_RANGES[field.cpp_type]
         return f"an integer from {allowed.start} to {allowed.stop - 1}"
     return _EXPECTED[field.type]

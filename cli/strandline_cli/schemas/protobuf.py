@@ -1,7 +1,19 @@
-"""Protobuf, in its standard JSON mapping with the field names of the schema. That mapping writes 64-bit numbers as strings.
+"""Converts Protobuf records to and from JSON, for `consume`, `produce` and the console. It runs in the worker process.
 
-The data begins with the path to its message in the schema: a count and that many indexes, as zigzag varints. A count of
-zero stands for the first message. The indexes count the messages that the text declares, as Confluent's Java client does.
+The JSON is Protobuf's standard mapping, with the field names of the schema. That mapping writes 64-bit numbers as
+strings.
+
+A schema can declare several messages, so a record must say which one it is. After the schema id, it has the *path* of
+that message: the index of a top-level message, and then one more index for each level of nesting. The record stores the
+length of the path and then the indexes, all as zigzag varints:
+
+    message Order {}         path (0,)      stored as 0, a short form for this common case
+    message Refund {         path (1,)      stored as 1, 1
+        message Line {}      path (1, 0)    stored as 2, 1, 0
+    }
+
+Clients disagree on whether the hidden message that protoc adds for each map has an index. Encoding counts only the
+messages in the text, as Confluent's Java client does. Decoding prefers that count, but also accepts the other one.
 """
 
 from __future__ import annotations
@@ -28,12 +40,14 @@ class Protobuf:
         self._pool = descriptor_pool.DescriptorPool()
         files = compile_files(schema, scratch)
         root = files[-1]
-        self._name_by_path = dict(_messages(root.message_type, root.package))
+        self._name_by_path = dict(_paths_and_names(root.message_type, root.package))
+        """The full name of each message by the path that encoding writes."""
         self.message_names = list(self._name_by_path.values())
         """The full names of the messages, in the order of the text."""
-        # Other clients take the indexes from a descriptor, in which the entry type of each map is a nested message.
-        compiled = _messages(root.message_type, root.package, counts_maps=True)
-        self._name_by_readable_path = dict(compiled) | self._name_by_path
+        # Some clients also count the hidden messages of maps. Their paths are accepted too, but if a path exists in both
+        # counts, the one above wins.
+        paths_counting_maps = _paths_and_names(root.message_type, root.package, counts_maps=True)
+        self._name_by_readable_path = dict(paths_counting_maps) | self._name_by_path
         adapt_to_runtime(files)
         for file in files:
             self._pool.Add(file)
@@ -43,7 +57,8 @@ class Protobuf:
         name, serialized = self.split(data)
         message = self.message_class(name).FromString(serialized)
         document = self.to_json(message)
-        # Almost any bytes parse as unknown fields, so a damaged record would otherwise look like one with defaults.
+        # Protobuf keeps fields that the schema does not declare, and the JSON omits them. Almost any bytes parse as such
+        # fields, so a damaged record would look like a valid one with default values. Their size is shown to reveal that.
         size = message.ByteSize()
         message.DiscardUnknownFields()
         unknown_bytes = size - message.ByteSize()
@@ -97,14 +112,14 @@ class Protobuf:
 
 
 def _in_schema_order(document: Any, descriptor: Any) -> Any:
-    """Sort the top-level fields, because the library puts those with default values last."""
+    """Put the top-level fields in the order of the schema, because the library puts those with default values last."""
     if not isinstance(document, dict):
         return document
     in_order = {field.name: document[field.name] for field in descriptor.fields if field.name in document}
     return in_order | document
 
 
-def _messages(
+def _paths_and_names(
     messages: Iterable[Any], scope: str, path: tuple[int, ...] = (), *, counts_maps: bool = False
 ) -> Iterator[tuple[tuple[int, ...], str]]:
     """Yield the indexes and the full name of each message, including nested ones.
@@ -117,12 +132,13 @@ def _messages(
             continue
         name = f"{scope}.{message.name}".lstrip(".")
         yield (*path, index), name
-        yield from _messages(message.nested_type, name, (*path, index), counts_maps=counts_maps)
+        yield from _paths_and_names(message.nested_type, name, (*path, index), counts_maps=counts_maps)
 
 
 def _read_index(stream: io.BytesIO) -> int:
     """Read a zigzag varint of at most five bytes. Raises SchemaError if it is truncated, too long or negative."""
     value = 0
+    # Each byte has seven bits of the value, lowest first. Zigzag encoding puts the sign in the value's lowest bit.
     for shift in range(0, 35, 7):
         byte = stream.read(1)
         if not byte:

@@ -1,4 +1,10 @@
-"""Shows the keys and values of records in the way that the user chose. `consume` and the console share this."""
+"""Prepares the keys and values of records for display, for `consume` and the console.
+
+A `Decoder` has the user's choices: a schema registry, a key type, both or neither. It turns each key or value into a
+`Part`, which has the stored bytes and, if they were decoded, their JSON. Bad data raises no exception. The part then
+has the reason, so that the caller can show the raw bytes and continue with the next record. `json_line` formats a whole
+record for `consume --json`.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +24,16 @@ if TYPE_CHECKING:
 
 
 class Part(NamedTuple):
-    """A key or value. `json` is set if it was decoded, and `error` if decoding failed."""
+    """The key or the value of a record, with the result of decoding it.
+
+    It was decoded if `json` is set, and decoding failed if `error` is set. With neither, decoding was not attempted.
+    """
 
     data: bytes | None
+    """The stored bytes, or None for a null key or value."""
     json: bytes | None = None
     schema: dict[str, Any] | None = None
-    """What decoded it: a schema as in `Decoded`, or only the `type` of a key."""
+    """Describes how it was decoded: `Decoded.schema` for a schema, or only the entry "type" for a key type."""
     error: str | None = None
 
     @property
@@ -47,18 +57,28 @@ class Decoder:
         *,
         topic: str = "",
     ) -> None:
-        """After `max_overruns` records of a schema have exceeded a limit, its other records are not decoded."""
+        """Decode with the registry of `codec`, and read keys as `key_type` instead if it is given.
+
+        An *overrun* is a record that exceeds the worker process's limit on time or memory, which can cost seconds.
+        After `max_overruns` of them with one schema, that schema's other records get an error at once. None means no
+        such limit. `topic` gives the subjects under which schema ids are looked up. Without it, the registry's default
+        context is used.
+        """
         self._codec = codec
         self._topic = topic
         self.key_type = key_type
         self.is_active = codec is not None or key_type is not None
         self._max_overruns = max_overruns
         self._overruns: Counter[int | None] = Counter()
+        """The number of overruns by schema id."""
         self.key_failure: str | None = None
         """The first reason why `has_key` could not decode a key, which may have been the wanted one."""
 
     def key(self, data: bytes | None) -> Part:
-        """Decode a key. Most topics with a schema have text keys, so text is not a failure."""
+        """Decode a key. Most topics with a schema have text keys, so text is not a failure.
+
+        Without a key type, only a key that is not text is passed to the registry's schemas.
+        """
         if data is None or not self.is_active or self.key_type == key_types.TEXT:
             return Part(data)
         if self.key_type is None:
@@ -91,7 +111,11 @@ class Decoder:
             return Part(data, error=str(error))
 
     def has_key(self, data: bytes | None, wanted: bytes) -> bool:
-        """Return whether a key is `wanted`, either as it is stored or as its schema decodes it."""
+        """Return whether a key is the one that the user searches for, either as it is stored or as its schema decodes it.
+
+        JSON is compared by value, so whitespace and the order of fields do not matter. A key that cannot be decoded
+        does not match, and the first such failure is stored in `key_failure` so that the caller can warn the user.
+        """
         if data == wanted:
             return True
         if self._codec is None or self.key_type is not None:
@@ -108,7 +132,7 @@ class Decoder:
 
 
 def is_text(data: bytes) -> bool:
-    """Return whether bytes are UTF-8 without a zero byte."""
+    """Return whether bytes are UTF-8 without a zero byte. Data with a schema id begins with one, so it is never text."""
     try:
         return b"\0" not in data and (data.isascii() or bool(data.decode()))
     except UnicodeDecodeError:
@@ -135,6 +159,18 @@ def json_line(
 
 
 def _json_fields(name: str, part: Part) -> dict[str, Any]:
+    """Return the JSON fields for a key or value.
+
+    For the name "value", they are:
+    | the part is | fields |
+    |---|---|
+    | decoded | value (as JSON) and valueSchema |
+    | null | value (null) |
+    | text | value (as a string) |
+    | anything else | valueBase64 |
+
+    If decoding failed, valueError has the reason.
+    """
     if part.json is not None:
         import orjson
 
@@ -142,6 +178,7 @@ def _json_fields(name: str, part: Part) -> dict[str, Any]:
     if part.data is None:
         return {name: None}
     error = {} if part.error is None else {f"{name}Error": part.error}
+    # Data that failed to decode may be valid UTF-8 by chance. If it has a zero byte, it is shown as binary anyway.
     if part.error is None or is_text(part.data):
         try:
             return {name: part.data.decode(), **error}

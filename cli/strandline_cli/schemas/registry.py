@@ -1,7 +1,18 @@
-"""Reads schemas from a registry with Confluent's REST API. It sends only GET requests, and only to the user's URL.
+"""Reads schemas from a schema registry with Confluent's REST API. It sends only GET requests, and only to the user's URL.
 
-A registry may have several contexts, each with its own ids and subjects. A subject's name selects one with a prefix, as in
-`:.shop:orders-value`. An id alone selects the default context, so each lookup also names a subject.
+A registry has these concepts:
+
+- Every schema has an *id*, which is stored in each record that uses the schema.
+- A *subject*, such as "orders-value", is a name under which the versions of a schema are registered.
+- A *reference* is a schema's import of a version of another subject. `Registry` fetches all references with the schema.
+- A *context* is a namespace with its own ids and subjects. A prefix of the subject selects one, as in
+  `:.shop:orders-value`.
+
+The same id can mean different schemas in different contexts, and a record does not name its context. A lookup by id
+therefore also passes the topic's subject, from which the registry determines the context.
+
+The type of an error says how far it applies. `UnavailableError` affects every request, and `ServerError` affects this
+request for now. Any other SchemaError is a lasting problem of the requested schema or subject.
 """
 
 from __future__ import annotations
@@ -18,10 +29,13 @@ from strandline_cli.schemas.model import AVRO, Schema, SchemaError
 MAX_SCHEMA_BYTES: Final = 4 << 20
 """The limit for a response, and for a schema together with its references."""
 MAX_REFERENCES: Final = 100
+"""The limit for the direct and indirect references of one schema. Each costs a request."""
 MAX_VERSIONS: Final = 1_000
+"""How many of a subject's latest versions `Registry.versions` fetches."""
 TIMEOUT_S: Final = 15.0
 """The timeout for a schema together with its references."""
 _CONTEXT: Final = re.compile(r":\.[^:]*:")
+"""Matches the prefix of a subject that names its context."""
 _CREDENTIALS_HINT: Final = "check basic.auth.user.info in the file of --schema-registry-properties"
 
 
@@ -42,7 +56,11 @@ class _RejectedError(SchemaError):
 
 
 class Registry:
-    """A schema registry. All methods block, and raise SchemaError."""
+    """A client for one schema registry. It caches nothing, and its methods block and raise SchemaError.
+
+    Each request runs its own event loop, so the calling thread must not have a running one. In the private methods,
+    `what` names the requested resource for error messages, and `deadline` is a value of `time.monotonic`.
+    """
 
     def __init__(self, url: str, authorization: str | None = None, tls: ssl.SSLContext | None = None) -> None:
         self.url = url
@@ -57,14 +75,17 @@ class Registry:
     def check(self) -> None:
         """Raise UnavailableError if the address, the certificate or the password is wrong."""
         try:
-            self._get("/schemas/ids/1", "schema 1", time.monotonic() + TIMEOUT_S)
+            self._get_schema("/schemas/ids/1", "schema 1", time.monotonic() + TIMEOUT_S)
         except UnavailableError:
             raise
         except SchemaError:
             pass  # The schema need not exist, and the user need not have access to it.
 
     def is_empty(self) -> bool:
-        """Return whether the URL serves no subject at all. A registry that denies the list does not count as empty."""
+        """Return whether the URL serves no subject at all, not even a soft-deleted one.
+
+        A registry that denies access to the list does not count as empty.
+        """
         try:
             return not self._get_json("/subjects?deleted=true", "subjects", time.monotonic() + TIMEOUT_S)
         except _RejectedError as error:
@@ -75,35 +96,44 @@ class Registry:
             return False  # The list exceeds the limit for a response.
 
     def by_id(self, schema_id: int, subject: str = "") -> Schema:
-        """Return the schema with this id in the context that has it under `subject`, or else in the default context."""
+        """Return the schema with this id, including its references.
+
+        The id is looked up in the context in which `subject` has it. If `subject` is empty, or has no such schema, the
+        default context is used.
+        """
         deadline = time.monotonic() + TIMEOUT_S
         path = f"/schemas/ids/{schema_id}"
         what = f"schema {schema_id}"
         if not subject:
-            return self._with_references(schema_id, self._get(path, what, deadline), deadline)
+            return self._with_references(schema_id, self._get_schema(path, what, deadline), deadline)
         query = f"?subject={_quoted(subject)}"
         try:
-            response = self._get(path + query, what, deadline)
+            response = self._get_schema(path + query, what, deadline)
         except _RejectedError as error:
             if error.status == 403:
-                # After a denial the context is unknown, and the id may mean another schema in the default context.
-                contexts = self._get_names("/contexts", "contexts", deadline)
+                # The registry denies access to the subject, so its context is unknown. If there are several contexts, the
+                # id may mean another schema in the default one, and an error is better than wrongly decoded records.
+                contexts = self._get_optional_list("/contexts", "contexts", deadline)
                 if len(contexts) > 1:
                     raise
             # The records of a topic need not use the topic's subject.
-            return self._with_references(schema_id, self._get(path, what, deadline), deadline)
+            return self._with_references(schema_id, self._get_schema(path, what, deadline), deadline)
         if response.get("references") and not response.get("subject"):
             # Older registries do not report the context in which they found the id, and the references need it.
-            subjects = self._get_names(
+            subjects = self._get_optional_list(
                 f"{path}/subjects{query}&deleted=true", f"the subjects of {what}", deadline
             )
             response["subject"] = subjects[0] if subjects else subject
         return self._with_references(schema_id, response, deadline)
 
     def by_subject(self, subject: str, version: int | None) -> tuple[Schema, set[str]]:
-        """Return a version of a subject, or else its latest one, and the types of its enabled rules for writing."""
+        """Return a version of a subject (the latest if `version` is None), and the types of its enabled rules.
+
+        A *rule* is a step that Confluent's serializers run on each record, such as "ENCRYPT". This package runs none,
+        so the caller must decide whether it may write records without them.
+        """
         deadline = time.monotonic() + TIMEOUT_S
-        response = self._version(subject, version, deadline)
+        response = self._get_version(subject, version, deadline)
         try:
             rules = _enabled_rule_types(response)
         except (AttributeError, TypeError):
@@ -118,13 +148,13 @@ class Registry:
         The list is empty if the registry lacks the subject or denies access to it.
         """
         path = f"/subjects/{_quoted(subject)}/versions?deleted=true"
-        names = self._get_names(path, f"subject {subject}", time.monotonic() + TIMEOUT_S)
+        names = self._get_optional_list(path, f"subject {subject}", time.monotonic() + TIMEOUT_S)
         versions = sorted(int(name) for name in names if name.isdecimal())
         schemas = []
         for version in versions[-MAX_VERSIONS:]:
             deadline = time.monotonic() + TIMEOUT_S
             try:
-                response = self._version(subject, version, deadline, "?deleted=true")
+                response = self._get_version(subject, version, deadline, "?deleted=true")
                 if type(response.get("id")) is int:
                     schemas.append(self._with_references(response["id"], response, deadline))
             except (UnavailableError, ServerError):
@@ -133,13 +163,18 @@ class Registry:
                 continue  # If a record has this version, the lookup of its id reports the reason.
         return schemas
 
-    def _version(self, subject: str, version: int | None, deadline: float, query: str = "") -> dict[str, Any]:
+    def _get_version(
+        self, subject: str, version: int | None, deadline: float, query: str = ""
+    ) -> dict[str, Any]:
+        """Return the response for a version of a subject, or for its latest version if `version` is None."""
+        # In a URL, an empty name, "." or ".." would select another resource.
         if not subject.strip("."):
             raise SchemaError(f"{subject!r} is not the name of a subject")
         path = f"/subjects/{_quoted(subject)}/versions/{version or 'latest'}{query}"
         what = f"version {version} of subject {subject}" if version else f"subject {subject}"
-        response = self._get(path, what, deadline)
-        # The registry may find a subject without a prefix in another context, and then reports its full name.
+        response = self._get_schema(path, what, deadline)
+        # `_references` takes the context from the response's subject. If the caller named a context, that one applies.
+        # Otherwise the registry may have found the subject in any context, and the name that it reports is kept.
         return response | {"subject": subject} if _CONTEXT.match(subject) else response
 
     def _with_references(self, schema_id: int, root: Mapping[str, Any], deadline: float) -> Schema:
@@ -157,24 +192,27 @@ class Registry:
                 if len(seen) > MAX_REFERENCES:
                     raise SchemaError(f"schema {schema_id} has more than {MAX_REFERENCES} references")
                 # Old records still need a version that was soft-deleted.
-                response = self._version(subject, version if version > 0 else None, deadline, "?deleted=true")
+                response = self._get_version(
+                    subject, version if version > 0 else None, deadline, "?deleted=true"
+                )
                 size += len(response["schema"])
                 if size > MAX_SCHEMA_BYTES:
                     raise SchemaError(f"schema {schema_id} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
+                # A reference is added after its own references, which is the order in which they must be parsed.
                 visit(response)
                 texts[name] = response["schema"]
 
         visit(root)
         return Schema(schema_id, str(root.get("schemaType") or AVRO), root["schema"], tuple(texts.items()))
 
-    def _get(self, path: str, what: str, deadline: float) -> dict[str, Any]:
+    def _get_schema(self, path: str, what: str, deadline: float) -> dict[str, Any]:
         """Return a response that has the text of a schema."""
         response = self._get_json(path, what, deadline)
         if not isinstance(response, dict) or not isinstance(response.get("schema"), str):
             raise UnavailableError(f"{self.url} does not respond like a schema registry; check the URL")
         return response
 
-    def _get_names(self, path: str, what: str, deadline: float) -> list[str]:
+    def _get_optional_list(self, path: str, what: str, deadline: float) -> list[str]:
         """Return a list that not every registry offers. It is empty if the registry rejects the request."""
         try:
             names = self._get_json(path, what, deadline)
@@ -183,7 +221,10 @@ class Registry:
         return [str(name) for name in names] if isinstance(names, list) else []
 
     def _get_json(self, path: str, what: str, deadline: float) -> Any:
-        """Return a successful response, or None if it is not JSON."""
+        """Return the parsed body of a successful response, or None if it is not JSON.
+
+        This is the one place that turns an HTTP status into a type of error.
+        """
         import asyncio
 
         import orjson
@@ -202,6 +243,7 @@ class Registry:
             raise _RejectedError(status, f"the registry has no {what}")
         if status != 200:
             message = f"the registry responded with status {status} for {what}"
+            # These mean that this registry does not understand or support the request, so a retry would not help.
             if status in (400, 405, 422, 501):
                 raise _RejectedError(status, message)
             raise ServerError(message)
@@ -213,6 +255,10 @@ class Registry:
             return None
 
     async def _request(self, path: str, timeout_s: float) -> tuple[int, bytearray]:
+        """Send one GET request, and return the status and the body. Raises UnavailableError if there is no response.
+
+        Reading stops once the body exceeds `MAX_SCHEMA_BYTES`, so the caller must check its length.
+        """
         import asyncio
 
         import aiohttp
@@ -243,7 +289,7 @@ class Registry:
         except TimeoutError:
             raise UnavailableError(f"no response from {self.url} within {TIMEOUT_S:.0f} s") from None
         except (aiohttp.ClientError, OSError) as error:
-            # The text of some errors includes the request's headers, and so the password.
+            # The full text of some errors includes the request's headers, and so the password. It must not be shown.
             reason = getattr(error, "strerror", None) or type(error).__name__
             raise UnavailableError(
                 f"no response from {self.url} ({reason}); check the URL, and whether it needs https or a client certificate"
@@ -265,7 +311,10 @@ def _enabled_rule_types(response: Mapping[str, Any]) -> set[str]:
 
 
 def _references(schema_id: int, schema: Mapping[str, Any]) -> list[tuple[str, str, int]]:
-    """Return the name, subject and version of each reference. A subject without a context is in that of `schema`."""
+    """Return the name, subject and version of each direct reference in the registry's response `schema`.
+
+    A referenced subject without a context prefix is in the same context as `schema`, so it gets that prefix.
+    """
     context = _CONTEXT.match(str(schema.get("subject")))
 
     def qualified(subject: str) -> str:

@@ -1,4 +1,9 @@
-"""Conversions of JSON values that Avro and Protobuf share. They raise ValueError or ArithmeticError for a changed value."""
+"""Strict conversions of JSON values, and the errors for values that do not fit, which several formats share.
+
+Python's own conversions accept too much: `float("1e999")` is infinity, and the Base64 decoder skips invalid characters.
+A record must hold what the user wrote, so the conversions here raise ValueError or ArithmeticError instead. The caller
+knows where the value is in the record, and turns that exception into a SchemaError with `unexpected`.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,10 @@ from strandline_cli.schemas.model import SchemaError
 
 
 def to_float(digits: str, *, is_single: bool) -> float:
-    """Round a number to 32 or 64 bits. The result may be infinite or zero only if the number is."""
+    """Return the nearest float with 32 bits (`is_single`) or 64 bits for the text of a number.
+
+    Ordinary rounding is accepted. A number that is so large or so small that it would become infinity or zero is not.
+    """
     exact, number = Decimal(digits), float(digits)
     if is_single:
         (number,) = struct.unpack("<f", struct.pack("<f", number))
@@ -23,7 +31,10 @@ def to_float(digits: str, *, is_single: bool) -> float:
 
 
 def from_base64(text: str) -> bytes:
-    """Decode Base64. Python's decoder would skip other characters and left-over bits, and so accept most plain text."""
+    """Decode Base64, and raise ValueError unless encoding the result gives the same text.
+
+    Python's decoder skips other characters and left-over bits, so by itself it would accept most plain text.
+    """
     data = base64.b64decode(text)
     if base64.b64encode(data).decode() != text:
         raise ValueError(text)
@@ -31,7 +42,10 @@ def from_base64(text: str) -> bytes:
 
 
 def mismatch(path: str, text: str) -> SchemaError:
-    """Return the error for the value at a path such as `.lines.0.sku`."""
+    """Return an error with the message `text` for the value at `path`.
+
+    A path has a dot before each field name or index, as in `.lines.0.sku`. It is empty for the outermost value.
+    """
     return SchemaError(f"{path[1:]}: {text}" if path else text)
 
 

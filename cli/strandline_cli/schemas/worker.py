@@ -1,7 +1,21 @@
-"""The process that parses schemas and records. `codec` starts it, and it exits when its standard input closes.
+"""The child process that parses schemas and records, under limits on CPU time and memory.
 
-A request is `(CPU seconds, operation, arguments...)` and a response is `(reason for a failure, result)`,
-both in `marshal`'s format. The kernel ends the process when a request has used its CPU time, even inside C code.
+Schemas and records are untrusted, and no library limits the work that they can cause. The kernel can: it ends this
+process when a request has used its CPU time, even inside C code. The parent, `codec.Worker`, then reports an error for
+that request and starts a new process. The process also exits when its standard input closes.
+
+Requests arrive on standard input and responses leave on standard output, one at a time and in `marshal`'s format. A
+request is the tuple `(CPU seconds, operation, arguments...)`:
+
+| operation | arguments | result |
+|---|---|---|
+| load | handle, the fields of a `Schema`, scratch directory | None |
+| decode | handle, data | JSON, and the name of its type |
+| encode | handle, JSON, name of the Protobuf message | data |
+| column | see `service.handle` in the package `columnar` | depends on the arguments |
+
+A *handle* is a number that the parent chooses for a schema when it loads it. A response is `(None, result)` after a
+success, and `(reason, None)` after a failure.
 """
 
 from __future__ import annotations
@@ -18,7 +32,9 @@ from typing import Any, Final
 from strandline_cli.schemas.model import AVRO, JSON, PROTOBUF, Format, Schema, SchemaError, reason_of
 
 MAX_MEMORY_BYTES: Final = 1 << 30
+"""The limit for the address space of this process."""
 MAX_JSON_BYTES: Final = 16 << 20
+"""The limit for one decoded key or value. It protects the parent, because a small record can expand to huge JSON."""
 
 
 def compile_schema(schema: Schema, scratch: Path) -> Format:
@@ -48,6 +64,7 @@ def handle_request(formats: dict[int, Format], operation: str, *arguments: Any) 
 
 
 def _handle_record(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
+    """Run the operation "load", "encode" or "decode"."""
     if operation == "load":
         schema_fields, scratch = arguments
         formats[handle] = compile_schema(Schema(*schema_fields), Path(scratch))
@@ -61,7 +78,10 @@ def _handle_record(formats: dict[int, Format], operation: str, handle: int, *arg
 
 
 def _prepare_for_arrow() -> None:
-    """Keep pyarrow within the limit, which counts the address space that is reserved and not only what is used."""
+    """Configure pyarrow, before it is imported, so that it stays within `MAX_MEMORY_BYTES`.
+
+    That limit counts all address space that is reserved, and not only the memory that is used.
+    """
     # Arrow's default allocator reserves a gigabyte at once, and NumPy reserves buffers for each core.
     os.environ.update(ARROW_DEFAULT_MEMORY_POOL="system", OMP_NUM_THREADS="1", ARROW_IO_THREADS="1")
     # pyarrow imports these libraries if they are installed, and works without them. None makes their import fail.
@@ -70,10 +90,13 @@ def _prepare_for_arrow() -> None:
 
 def main() -> None:
     """Serve requests one at a time."""
+    # Bad data can crash this process, which should not leave a core dump each time.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    # macOS rejects this limit, and the CPU limit then bounds the memory. A lower limit may also be set already.
+    # Setting the limit fails if a lower one is set already, and on macOS. There, the CPU limit also bounds how much
+    # memory a request can fill.
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
+    # The CPU timer sends SIGPROF, whose default action ends the process. The parent might have passed it on as ignored.
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     _prepare_for_arrow()
     formats: dict[int, Format] = {}
@@ -83,7 +106,7 @@ def main() -> None:
         try:
             response = None, handle_request(formats, *request)
         except MemoryError:
-            raise
+            raise  # Exit, so that the parent reports an exceeded limit and starts a fresh process.
         except Exception as error:  # noqa: BLE001 - the libraries raise many types for invalid input
             response = reason_of(error), None  # type: ignore[assignment]
         signal.setitimer(signal.ITIMER_PROF, 0)

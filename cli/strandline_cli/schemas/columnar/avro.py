@@ -1,10 +1,18 @@
-"""Decodes a column of Avro records with fastavro, one record at a time.
+"""Decodes a column of Avro records into an Arrow array. It runs in the worker process.
 
-Native decoders are faster, but those that exist mix the fields of neighbouring bad records, or lack logical types.
+The library fastavro reads one record at a time into Python objects, and `pyarrow.array` turns them into an array.
+Native decoders would be faster, but those that exist mix up the fields of neighbouring records after a bad one, or lack
+logical types.
 
-fastavro gets a rewritten schema with the same encoding, so that it returns what `pyarrow.array` needs. Dates and times are
-plain numbers, and each branch of a union is a record whose only field names the branch. Only the remaining types, such as
-decimals, pass through a Python function.
+Converting every value in Python would be slow. So fastavro gets a rewritten schema, which describes the same bytes but
+makes it return what pyarrow needs:
+
+- Dates and times lose their logical type, so they are read as plain numbers, which is how Arrow stores them.
+- Each branch of a union is wrapped in a record with one field, which is named after the branch. A record adds no bytes
+  in Avro, and the value is read as `{"long": 7}`, which is the struct that represents a union in the column.
+
+For each type in the schema, a `_Plan` holds the rewritten schema, the type in the column (its *shape*), and a
+conversion function for the few types that still need one, such as decimals.
 """
 
 from __future__ import annotations
@@ -57,6 +65,7 @@ _TIME_TYPES: Final = {
 }
 _UNITS_PER_DAY: Final = {"time-millis": 86_400 * 10**3, "time-micros": 86_400 * 10**6}
 _DURATION: Final = Record("duration", dict.fromkeys(("months", "days", "milliseconds"), shapes.UNSIGNED_INT))
+"""Avro's logical type "duration", which is three unsigned 32-bit integers."""
 _BIG_DECIMAL: Final = fastavro.parse_schema(
     {
         "type": "record",
@@ -64,10 +73,16 @@ _BIG_DECIMAL: Final = fastavro.parse_schema(
         "fields": [{"name": "unscaled", "type": "bytes"}, {"name": "scale", "type": "int"}],
     }
 )
+"""The content of the bytes of Avro's logical type "big-decimal"."""
 
 
 def _read_counted(value: Any, schema: Any, *_: Any) -> Any:
-    """Unwrap an array's item that takes no bytes, and pass it to the function in the schema's attribute `count`."""
+    """Count one array item that takes no bytes, and return the item.
+
+    fastavro reads a whole array in one call, so only a reader for a logical type can stop it in the middle.
+    `_plan_array` therefore wraps such items in a record with the invented logical type "counted", and puts the counting
+    function into that record's attribute "count".
+    """
     return schema["count"](value["item"])
 
 
@@ -81,9 +96,9 @@ class _Plan(NamedTuple):
     schema: Any
     """The schema for fastavro."""
     convert: Callable[[Any], Any] | None = None
-    """Turns a value of fastavro, other than None, into one for pyarrow. It is None if pyarrow takes the value as it is."""
+    """Turns a value from fastavro into one for pyarrow, and is never called for null. None means that none is needed."""
     is_empty: bool = False
-    """Whether a value takes no bytes."""
+    """Whether a value takes no bytes, so that the size of a record does not limit how many an array can have."""
 
 
 class AvroColumns:
@@ -91,11 +106,11 @@ class AvroColumns:
 
     def __init__(self, compiled: avro.Avro) -> None:
         self._avro = compiled
-        self._limit = shapes.SizeLimit()
-        self._recursive = _recursive_records(compiled.named)
+        self._size_limit = shapes.SizeLimit()
+        self._recursive_names = _recursive_records(compiled.named)
         self._has_json = False
         """Whether the schema has a recursive record, which becomes JSON text."""
-        self._empty_items = 0
+        self._empty_item_count = 0
         """How many items without bytes the current record has so far."""
         self._root = self._plan(compiled.root, 0, is_root=True)
         self._schema = compiled.wrapper_for_reading(self._root.schema)
@@ -115,6 +130,7 @@ class AvroColumns:
         if not shapes.fits(source, target):
             return DecodedColumn.failed(len(column), target_type, shapes.MISFIT)
 
+        # `pyarrow.array` cannot build Arrow's JSON type, so JSON text is built as strings, and cast afterwards.
         python_type = shapes.arrow_type(
             shapes.with_strings(source, lambda scalar: scalar == shapes.JSON_TEXT)
         )
@@ -125,7 +141,8 @@ class AvroColumns:
         return decode_each(column, self._read, target_type, build)
 
     def _read(self, data: bytes) -> Any:
-        self._empty_items = 0
+        """Return one record as a value for `pyarrow.array`."""
+        self._empty_item_count = 0
         if self._avro.is_raw:
             value: Any = data
         else:
@@ -134,7 +151,12 @@ class AvroColumns:
         return value if convert is None or value is None else convert(value)
 
     def _plan(self, schema: Any, depth: int, *, is_root: bool = False) -> _Plan:
-        self._limit.count(depth)
+        """Return the plan for a type that is `depth` levels deep. Raises SchemaError if the schema is too large.
+
+        An Arrow type cannot contain itself, so a recursive record becomes JSON text. The exception is the schema's
+        outermost record (`is_root`), which keeps its fields. Only its nested occurrences become JSON.
+        """
+        self._size_limit.count(depth)
         schema = self._avro.resolve(schema)
         if isinstance(schema, list):
             return self._plan_union(schema, depth, is_root=is_root)
@@ -145,7 +167,7 @@ class AvroColumns:
             return _plan_map(self._plan(schema["values"], depth + 1))
         if kind not in ("record", "error"):
             return _plan_scalar(schema)
-        if schema["name"] in self._recursive and not is_root:
+        if schema["name"] in self._recursive_names and not is_root:
             self._has_json = True
             return _Plan(shapes.JSON_TEXT, schema, lambda value: exact_json.dumps(avro.to_json(value)))
         fields = {field["name"]: self._plan(field["type"], depth + 1) for field in schema["fields"]}
@@ -169,12 +191,13 @@ class AvroColumns:
         return plan._replace(convert=convert)
 
     def _count_empty_item(self, item: Any) -> Any:
-        self._empty_items += 1
-        if self._empty_items > MAX_EMPTY_ITEMS:
+        self._empty_item_count += 1
+        if self._empty_item_count > MAX_EMPTY_ITEMS:
             raise SchemaError(f"it has more than {MAX_EMPTY_ITEMS:,} array items without data")
         return item
 
     def _plan_union(self, union: list[Any], depth: int, *, is_root: bool) -> _Plan:
+        """Return the plan for a union, which becomes a struct with one field for each branch other than null."""
         branches = [self._plan(branch, depth + 1, is_root=is_root) for branch in union]
         typed = {index: branch for index, branch in enumerate(branches) if branch.shape != shapes.NULL}
         if len(typed) <= 1:
@@ -279,6 +302,11 @@ def _time_checker(logical: str) -> Callable[[int], int]:
 
 
 def _plan_decimal(stored: Any, precision: int | None, scale: int) -> _Plan:
+    """Return the plan for a decimal, whose bytes fastavro reads with the schema `stored`.
+
+    A decimal without a precision, or with more digits than Arrow's 128-bit type holds, becomes a string.
+    """
+
     def to_decimal(data: bytes) -> Decimal:
         return Decimal(f"{int.from_bytes(data, signed=True)}e{-scale}")
 
@@ -295,7 +323,7 @@ def _plan_decimal(stored: Any, precision: int | None, scale: int) -> _Plan:
 
 
 def _big_decimal_text(data: bytes) -> str:
-    """Return a decimal that carries its own scale."""
+    """Return the text of a "big-decimal". Each such value has its own scale, so no Arrow decimal fits a column of them."""
     stream = io.BytesIO(data)
     number: Any = fastavro.schemaless_reader(stream, _BIG_DECIMAL, None)
     if stream.tell() != len(data):

@@ -1,6 +1,10 @@
-"""Finds the schemas of a column: the versions of its subject, and those that its records name.
+"""Finds the schema for each row of a column, and groups the rows by schema so that each group can be decoded at once.
 
-Every result is kept for the whole read, so all streams decode a record in the same way.
+Each key or value begins with a five-byte *header* that has its schema id. Most ids are versions of the topic's subject,
+which a `Catalog` fetches when it is created. It looks up any other id when a record first has it.
+
+The catalog keeps every schema that it has found, and every id that the registry lacks, for the whole read. A record is
+therefore decoded in the same way each time, even if the registry changes in the meantime.
 """
 
 from __future__ import annotations
@@ -17,7 +21,10 @@ from strandline_cli.schemas.model import Schema, SchemaError
 from strandline_cli.schemas.registry import Registry, ServerError, UnavailableError
 
 MAX_LOOKUPS: Final = 200
-"""The limit for ids that are not versions of the subject. In damaged data, every record may seem to have another id."""
+"""How many ids that are not versions of the subject are looked up in the registry.
+
+In damaged data, every record may seem to have another id, and each would cost a request.
+"""
 
 
 class Catalog:
@@ -35,10 +42,14 @@ class Catalog:
         self._lookup_count = 0
 
     def group(self, column: pa.Array) -> tuple[list[SchemaRows], Rejected]:
-        """Split the rows of a column by their schemas. Tombstones are in no group."""
+        """Return the rows of a column grouped by schema, and the rows that have no usable schema.
+
+        Null rows (tombstones) are in neither result. New ids are looked up in the registry.
+        """
         headers = pc.binary_slice(column, 0, HEADER_BYTES)
         counts = pc.value_counts(headers.drop_null())
-        # The most frequent ids are looked up first, so that damaged records do not use up their lookups.
+        # The number of lookups is limited. The most frequent ids go first, so that the stray ids of damaged records
+        # cannot use up the lookups before the real ids get one.
         by_frequency = pc.array_sort_indices(counts.field("counts"), "descending")
         distinct = counts.field("values").take(by_frequency)
         schemas: dict[bytes, Schema] = {}
@@ -50,12 +61,16 @@ class Catalog:
             except _BadIdError as error:
                 reasons.append(str(error))
         groups = list(_rows_by_schema(column, headers, schemas))
+        # Give each row the reason of its header. It is null for a row that has a schema, and for a tombstone.
         header_of_row = pc.index_in(headers, distinct)
         errors = pa.array(reasons, pa.string()).take(header_of_row)
         return groups, Rejected(pc.indices_nonzero(errors.is_valid()), errors.drop_null())
 
     def reject(self, schema: Schema, reason: str) -> None:
-        """Make the records of a schema errors, so that it is not compiled again for each column."""
+        """Record that a schema cannot be used, so that `group` rejects its rows with this reason from now on.
+
+        Otherwise the worker would try to compile the schema again for each column.
+        """
         with self._lock:
             self._failures[schema.id] = reason
 
@@ -71,6 +86,7 @@ class Catalog:
             return self._schemas[schema_id]
 
     def _look_up(self, schema_id: int) -> None:
+        """Fetch a schema into `_schemas`, or store in `_failures` why it cannot be fetched. The caller holds the lock."""
         if self._lookup_count >= MAX_LOOKUPS:
             raise _BadIdError(
                 f"schema {schema_id} is not a version of {self.subject}, and only {MAX_LOOKUPS} other ids are looked up"
@@ -78,7 +94,7 @@ class Catalog:
         try:
             self._schemas[schema_id] = self._registry.by_id(schema_id, self.subject)
         except (UnavailableError, ServerError):
-            raise
+            raise  # The registry is at fault and not the record, so the read fails instead of marking good rows as bad.
         except SchemaError as error:
             self._failures[schema_id] = str(error)
         self._lookup_count += 1
@@ -93,6 +109,7 @@ class SchemaRows(NamedTuple):
 
     schema: Schema
     rows: pa.Array
+    """The positions of the rows in the column."""
     data: pa.Array
     """The bytes after the schema id."""
 
@@ -101,7 +118,9 @@ class Rejected(NamedTuple):
     """The rows of a column that have no usable schema."""
 
     rows: pa.Array
+    """The positions of the rows in the column."""
     reasons: pa.Array
+    """The error message for each of `rows`."""
 
 
 def _rows_by_schema(

@@ -1,4 +1,12 @@
-"""Sends columns to the worker process in blocks, and finds the records that exceed the worker's limits."""
+"""Has the worker process decode columns, and finds the records that exceed the worker's limits.
+
+The worker is a child process that the kernel stops if a request needs too much CPU time or memory. `service` handles
+the requests there. A request for each record would be slow, so a column is sent in *blocks* of many rows.
+
+If the worker is stopped during a block (an *overrun*), it cannot report which record was responsible. The block is then
+split into smaller ones, which are sent again, until that record is alone. Only its row gets an error. Each overrun
+costs seconds, so the read fails if one column has too many.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +29,12 @@ BLOCK_ROWS: Final = 8192
 BLOCK_BYTES: Final = 1 << 20
 """A block's records may all be Python objects at once, which take up to a hundred times as much memory."""
 MAX_OVERRUNS: Final = 32
-"""How often one column may stop the worker. A record that exceeds a limit stops it up to five times."""
-# The CPU time of a request is that of one record, and these amounts. They are about 20 times what is usually needed.
+"""How often one column may stop the worker.
+
+One bad record causes up to five overruns, as its block shrinks from 8192 rows to 512, 32, 2 and 1.
+"""
+# A block may use the CPU time of a single record, plus these amounts for each row and byte. They are about 20 times what
+# is usually needed.
 _CPU_S_PER_ROW: Final = 0.001
 _CPU_S_PER_BYTE: Final = 2e-6
 
@@ -36,7 +48,7 @@ class ColumnWorker:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._is_busy = False
+        self._is_in_request = False
         """Whether the thread that holds the lock is in a request."""
         self._worker = codec.Worker()
         weakref.finalize(self, self._worker.stop)
@@ -44,31 +56,38 @@ class ColumnWorker:
     def stop(self) -> None:
         """Stop the process. The next request starts another one."""
         with self._lock:
-            # The garbage collector may close an abandoned stream during this thread's request for another stream.
-            # That other stream stops the process when it ends.
-            if not self._is_busy:
+            # The garbage collector can run in the middle of a request, and close an abandoned stream that shares this
+            # worker. That calls `stop` in the same thread, which the reentrant lock lets in. Stopping now would break the
+            # request, so the process is left to the stream that is using it, which stops it when it ends.
+            if not self._is_in_request:
                 self._worker.stop()
 
     def infer_json(self, sample: pa.Array, schemas: list[Schema]) -> Shape:
         """Return the shape of a sample of JSON values, with what their schemas declare."""
-        cpu_s = codec.SCHEMA_CPU_S + _cpu_s(sample)
+        cpu_s = codec.SCHEMA_CPU_S + _cpu_limit_s(sample)
         plain_schemas = [tuple(schema) for schema in schemas]  # `marshal` rejects a NamedTuple.
         shape: Shape = _unpickle(self._call(cpu_s, "infer_json", to_ipc(sample), plain_schemas))
         return shape
 
     def message_names(self, schema: Schema, sample: pa.Array) -> list[str]:
         """See `ColumnFormat.message_names`."""
-        return list(self._call_format(schema, _cpu_s(sample), "message_names", to_ipc(sample)))
+        return list(self._call_format(schema, _cpu_limit_s(sample), "message_names", to_ipc(sample)))
 
     def shapes(self, schema: Schema, message_names: list[str]) -> list[Shape]:
         """See `ColumnFormat.shapes`."""
         return list(_unpickle(self._call_format(schema, codec.SCHEMA_CPU_S, "shapes", message_names)))
 
     def decode_json(self, column: pa.Array, shape: Shape, target: Shape) -> DecodedColumn:
-        """Decode JSON of `shape`, which fits `target`. The column has at least one row, and no nulls."""
+        """Decode JSON as `shape`, and convert the result to `target`, the shape of the whole column.
+
+        The two differ if the topic also has Avro or Protobuf records. The column must have at least one row, and no
+        nulls.
+        """
         pickles = pickle.dumps(shape), pickle.dumps(target)
         return _decode_blocks(
-            column, target, lambda block: self._call(_cpu_s(block), "decode_json", *pickles, to_ipc(block))
+            column,
+            target,
+            lambda block: self._call(_cpu_limit_s(block), "decode_json", *pickles, to_ipc(block)),
         )
 
     def decode(self, column: pa.Array, schema: Schema, target: Shape) -> DecodedColumn:
@@ -77,24 +96,28 @@ class ColumnWorker:
         return _decode_blocks(
             column,
             target,
-            lambda block: self._call_format(schema, _cpu_s(block), "decode", pickled, to_ipc(block)),
+            lambda block: self._call_format(schema, _cpu_limit_s(block), "decode", pickled, to_ipc(block)),
         )
 
     @contextlib.contextmanager
     def _exclusive_use(self) -> Iterator[None]:
+        """Hold the lock for a request, and keep `stop` from interrupting it."""
         with self._lock:
             try:
-                self._is_busy = True
+                self._is_in_request = True
                 yield
             finally:
-                self._is_busy = False
+                self._is_in_request = False
 
     def _call(self, cpu_s: float, *request: Any) -> Any:
+        """Send a request that needs no compiled schema."""
         with self._exclusive_use():
-            return self._request(cpu_s, *request)
+            return self._send(cpu_s, *request)
 
-    def _request(self, cpu_s: float, *request: Any) -> Any:
-        # A new process imports pyarrow first, so that neither the time nor a failure is blamed on a record.
+    def _send(self, cpu_s: float, *request: Any) -> Any:
+        """Send a request to `service.handle`. The caller is within `_exclusive_use`."""
+        # The process may be new. The empty operation "start" makes it import pyarrow under a separate time limit, so that
+        # neither the time for the import nor its failure is blamed on a record.
         try:
             self._worker.call(codec.SCHEMA_CPU_S, "column", "start")
         except SchemaError as error:
@@ -108,7 +131,7 @@ class ColumnWorker:
                 handle = self._worker.load(schema)
             except SchemaError as error:
                 raise UnusableSchemaError(str(error)) from None
-            reason, result = self._request(cpu_s, operation, handle, schema.type, *arguments)
+            reason, result = self._send(cpu_s, operation, handle, schema.type, *arguments)
         if reason is not None:
             raise UnusableSchemaError(f"schema {schema.id} cannot be used: {reason}")
         return result
@@ -118,12 +141,16 @@ def _unpickle(data: bytes) -> Any:
     return pickle.loads(data)  # noqa: S301 - our own process wrote it
 
 
-def _cpu_s(column: pa.Array) -> float:
+def _cpu_limit_s(column: pa.Array) -> float:
     return round(codec.RECORD_CPU_S + len(column) * _CPU_S_PER_ROW + int(column.nbytes) * _CPU_S_PER_BYTE, 1)
 
 
 def _decode_blocks(column: pa.Array, target: Shape, request: Callable[[pa.Array], bytes]) -> DecodedColumn:
-    """Decode a column in blocks. A block that exceeds a limit is split until the responsible records are alone."""
+    """Decode a column block by block with `request`, which sends one block to the worker and returns the response.
+
+    A block that exceeds a limit is split until the responsible records are alone, and those become errors in their
+    rows. Raises LimitError after more than `MAX_OVERRUNS` overruns.
+    """
     data_type = shapes.arrow_type(target)
     overruns = 0
 

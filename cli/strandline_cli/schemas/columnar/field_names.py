@@ -1,7 +1,11 @@
 """Renames the fields of a struct whose names differ only in case, such as `id` and `ID`.
 
-DuckDB ignores case, and would return the values of the first field for both names. So the later field becomes `ID_1`, as in
-DuckDB's own Parquet reader. Its metadata keeps the original name, so that the type can be the `schema` of another read.
+Schemas allow such names, but DuckDB ignores case, and would return the values of the first field for both. So the later
+field becomes `ID_1`, as in DuckDB's own Parquet reader. `with_distinct_names` chooses the names once for a column's
+type, and `rename` applies them to each decoded array.
+
+A renamed field keeps its original name in its Arrow metadata. If a user passes the type as the `schema` of another
+read, `original_name` tells the JSON decoder to look for `ID` in the records, and not for `ID_1`.
 """
 
 from __future__ import annotations
@@ -28,24 +32,28 @@ def with_distinct_names(data_type: pa.DataType) -> pa.DataType:
         return pa.list_(with_distinct_names(data_type.value_type))
     if not pa.types.is_struct(data_type):
         return data_type
-    # A new name must also differ from the names of later fields, so `reserved` has all names from the start.
-    reserved = {_folded(field.name) for field in data_type}
-    used: set[bytes] = set()
+    # In a struct with `id`, `ID` and `id_1`, the second field must not become `ID_1`. So a new name is checked against
+    # the names of all fields, and not only those of the earlier ones.
+    all_names = {_folded(field.name) for field in data_type}
+    earlier_names: set[bytes] = set()
     fields = []
     for field in data_type:
         name, metadata = field.name, None
-        if _folded(name) in used:
+        if _folded(name) in earlier_names:
             candidates = (f"{field.name}_{number}" for number in itertools.count(1))
-            name = next(candidate for candidate in candidates if _folded(candidate) not in reserved)
+            name = next(candidate for candidate in candidates if _folded(candidate) not in all_names)
             metadata = {_ORIGINAL_NAME: field.name}
-            reserved.add(_folded(name))
-        used.add(_folded(name))
+            all_names.add(_folded(name))
+        earlier_names.add(_folded(name))
         fields.append(pa.field(name, with_distinct_names(field.type), metadata=metadata))
     return pa.struct(fields)
 
 
 def rename(array: pa.Array, data_type: pa.DataType) -> pa.Array:
-    """Give an array that is not a slice the names of `data_type`, without copying its values."""
+    """Return an array with the field names of `data_type`, which must otherwise be its type. No values are copied.
+
+    The array must not be a slice of a larger one.
+    """
     if array.type == data_type:
         return array
     nulls = array.is_null()
@@ -59,5 +67,5 @@ def rename(array: pa.Array, data_type: pa.DataType) -> pa.Array:
 
 
 def _folded(name: str) -> bytes:
-    """DuckDB ignores the case of ASCII letters only."""
+    """Return a name as DuckDB compares it. DuckDB ignores the case of ASCII letters only, as `bytes.lower` does."""
     return name.encode().lower()

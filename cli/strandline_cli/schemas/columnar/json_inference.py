@@ -1,10 +1,16 @@
-"""Chooses the shape of JSON from a sample of values, and from the JSON Schemas of the topic if it has any.
+"""Chooses the column type (the *shape*) for JSON, from a sample of values and from the topic's JSON Schemas if it has any.
 
 Arrow's own inference is not used, because one bad value fails it, and because it reads some strings as timestamps.
 
-Each position in the documents, such as `lines[*].price`, collects evidence. What a schema declares for a position decides.
-Otherwise the position gets the type that holds most of its values, so that a few bad values in the sample become errors
-instead of changing the type for all rows. A position without a clear type becomes JSON text, which holds every value.
+A *position* is a place in the documents, such as `lines[*].price`. `infer` builds a tree of positions, and notes at
+each one which types the schemas declare and which kinds of values the sample has. It then chooses each position's type:
+
+1. If the position is recursive, too deep, or an object whose keys are data, it becomes JSON text, which holds any
+   value.
+2. If the schemas declare types, those apply.
+3. If one type holds at least 90% of the sampled values, that type applies. So 99 numbers and one "n/a" give a number,
+   and the stray string becomes an error in its row instead of changing the type for all rows.
+4. Otherwise the position becomes JSON text.
 """
 
 from __future__ import annotations
@@ -26,7 +32,9 @@ MIN_SHARE: Final = 0.9
 MAX_NAMES: Final = 1_000
 """An object with more names than this is probably a map, whose names are data."""
 _KINDS: Final = {bool: "boolean", str: "string", dict: "object", list: "array"}
-# The kinds of values that each type holds. If two types hold equally many values, the first one is chosen.
+"""The *kind* of each parsed value other than a number. Numbers have several kinds; see `_number_kind`."""
+# The types that a position can get, and the kinds of values that each one holds. The names are those of JSON Schema,
+# apart from "unsigned". If two types hold equally many values, the first one is chosen, so 1, 2 and 3 are integers.
 _HELD_KINDS: Final = {
     "boolean": ["boolean"],
     "string": ["string"],
@@ -58,7 +66,7 @@ class _Position:
         self.declared: set[str] = set()
         """The types that the schemas allow."""
         self.is_free_form = False
-        """Whether the position is recursive, too deep, or a map."""
+        """Whether the position becomes JSON text because it is recursive, too deep, or an object whose keys are data."""
         self.fields: dict[str, _Position] = {}
         """The positions of the members, if objects occur here."""
         self.item: _Position | None = None
@@ -89,7 +97,7 @@ def infer(sample: Iterable[bytes], schemas: Iterable[Schema]) -> Shape:
             continue
         if value is not None:
             _observe(root, value, 0)
-    return _choose(root, shapes.SizeLimit())
+    return _choose_shape(root, shapes.SizeLimit())
 
 
 def _observe(position: _Position, value: Any, depth: int) -> None:
@@ -115,10 +123,17 @@ def _observe(position: _Position, value: Any, depth: int) -> None:
 
 
 def _number_kind(digits: str) -> str:
-    """Classify a number by the types that hold it exactly.
+    """Return the kind of a number, which determines the types that can hold it.
 
-    A double holds a "small" integer, and a signed long holds a "large" one. Only an unsigned long holds an "unsigned"
-    integer, and no type holds a "huge" one.
+    | kind | written as | held by |
+    |---|---|---|
+    | fraction | a number with a point or an exponent | double |
+    | small, small negative | an integer up to 2**53 in magnitude | double and long |
+    | large, large negative | any other signed 64-bit integer | long |
+    | unsigned | an integer from 2**63 to 2**64 - 1 | unsigned long |
+    | huge | any other integer | no type |
+
+    An unsigned long also holds the kinds "small" and "large".
     """
     if not digits.lstrip("-").isdigit():
         return "fraction"
@@ -132,17 +147,19 @@ def _number_kind(digits: str) -> str:
     return "unsigned" if 0 < number < 1 << 64 else "huge"
 
 
-def _choose(position: _Position | None, limit: shapes.SizeLimit) -> Shape:
-    """Return the shape for the evidence at a position."""
+def _choose_shape(position: _Position | None, limit: shapes.SizeLimit) -> Shape:
+    """Return the shape for a position. None stands for the items of arrays that were always empty."""
+    # Only the number of fields is checked here, because the depth was limited when the positions were added.
     limit.count(0)
     if position is None or position.is_free_form:
         return shapes.JSON_TEXT
     types = [name for name in _HELD_KINDS if name in position.declared]
     if not types:
         types = _observed_types(position.kinds)
+    # A value's JSON type selects its branch of a union, so there can be only one numeric branch.
     if "number" in types and "integer" in types:
         types.remove("integer")
-    branches = [_shape_of(name, position, limit) for name in types]
+    branches = [_shape_for_type(name, position, limit) for name in types]
     if not branches or shapes.JSON_TEXT in branches:
         return shapes.JSON_TEXT
     if len(branches) == 1:
@@ -161,53 +178,61 @@ def _observed_types(kinds: Counter[str]) -> list[str]:
     return [best]
 
 
-def _shape_of(type_name: str, position: _Position, limit: shapes.SizeLimit) -> Shape:
+def _shape_for_type(type_name: str, position: _Position, limit: shapes.SizeLimit) -> Shape:
     if type_name == "array":
-        return ListOf(_choose(position.item, limit))
+        return ListOf(_choose_shape(position.item, limit))
     if type_name != "object":
         return _SCALARS[type_name]
-    fields = {name: _choose(field, limit) for name, field in position.fields.items() if _is_field_name(name)}
+    fields = {
+        name: _choose_shape(field, limit) for name, field in position.fields.items() if _is_field_name(name)
+    }
     return Record("object", fields) if fields else shapes.JSON_TEXT
 
 
 def _is_field_name(name: str) -> bool:
-    """Arrow passes names as UTF-8 that ends at a zero byte. A value with any other name becomes an error."""
+    """Return whether Arrow can use a name for a field. It passes names as UTF-8 that ends at a zero byte.
+
+    Any other name gets no field, so a value that has it becomes an error in its row.
+    """
     return "\0" not in name and name.encode(errors="replace").decode() == name
 
 
 class _Scope(NamedTuple):
-    """Where a part of a JSON Schema is."""
+    """The way by which `_Declarations` has reached a *part* of a JSON Schema, meaning the schema or any subschema."""
 
     document: Any
     """The schema or reference in which `#` is resolved."""
     depth: int
+    """How many objects and arrays enclose the position."""
     enclosing: tuple[int, ...]
-    """The identities of the parts that lead here. A part that repeats is recursive."""
+    """The `id` of each part on the way here. If a part occurs again, the schema is recursive."""
 
 
 class _Declarations:
     """Reads the types and properties of a JSON Schema. What it does not understand is left to the sample."""
 
     def __init__(self, schema: Schema) -> None:
-        self._root = _load(schema.text)
-        self._references = {name: _load(text) for name, text in schema.references}
-        self._limit = shapes.SizeLimit()
+        self._root = _parse_or_none(schema.text)
+        self._references = {name: _parse_or_none(text) for name, text in schema.references}
+        self._size_limit = shapes.SizeLimit()
 
     def add_to(self, root: _Position) -> None:
         """Add the declarations to the evidence. Raises SchemaError."""
         self._declare(root, self._root, _Scope(self._root, 0, ()))
 
     def _declare(self, position: _Position, part: Any, scope: _Scope) -> None:
+        """Note at `position` the types that a part of the schema allows, and continue with its subschemas."""
         if not isinstance(part, dict):
             return
         if id(part) in scope.enclosing or scope.depth >= shapes.MAX_DEPTH:
             position.is_free_form = True
             return
-        self._limit.count(0)
+        self._size_limit.count(0)
         scope = scope._replace(enclosing=(*scope.enclosing, id(part)))
         if isinstance(part.get("$ref"), str):
             document, target = self._resolve(part["$ref"], scope.document)
             self._declare(position, target, scope._replace(document=document))
+        # The column must hold whatever any branch allows, so all three keywords simply add the types of their branches.
         for keyword in ("allOf", "anyOf", "oneOf"):
             for branch in _as_list(part.get(keyword)):
                 self._declare(position, branch, scope)
@@ -222,7 +247,7 @@ class _Declarations:
             for name, member in properties.items():
                 self._declare(position.field(name), member, scope)
         elif isinstance(part.get("additionalProperties"), dict) or "patternProperties" in part:
-            position.is_free_form = True
+            position.is_free_form = True  # The schema describes values but no names, so the object is a map.
         for item in _as_list(part.get("items")) + _as_list(part.get("prefixItems")):
             self._declare(position.items(), item, scope)
 
@@ -235,12 +260,13 @@ class _Declarations:
             return document, None  # The fragment names an anchor, and anchors are not resolved.
         part = document
         for step in pointer.split("/")[1:]:
+            # The fragment is a JSON Pointer, which escapes "/" as "~1" and "~" as "~0".
             key = unquote(step).replace("~1", "/").replace("~0", "~")
             part = part.get(key) if isinstance(part, dict) else None
         return document, part
 
 
-def _load(text: str) -> Any:
+def _parse_or_none(text: str) -> Any:
     try:
         return json.loads(text)
     except (ValueError, RecursionError):

@@ -1,8 +1,15 @@
-"""Decodes a column of JSON values to a given shape, without changing a value.
+"""Decodes a column of JSON texts into an Arrow array of a given type (its *shape*). It runs in the worker process.
 
-There are two paths with the same results. Arrow's parser reads the whole column at once, but cannot say which row is bad,
-rounds large integers in a column of doubles, and lacks some types. Whenever its result is in doubt, Python reads the column
-again, one row at a time. So a column with bad rows is read twice, however many they are.
+A value that does not fit the shape becomes an error in its row. It is never truncated or otherwise changed to fit,
+except that a fraction is rounded to the nearest float. There are two paths with the same results:
+
+1. The fast path gives the whole column to Arrow's JSON parser. That parser cannot say which row is bad, rounds large
+   integers in a field of doubles, and lacks some types. So its result is used only if none of that can have happened.
+2. Otherwise, the slow path parses the column again in Python, one row at a time. It checks each value with a
+   *converter*, a function that is built once for each part of the shape.
+
+A column is thus read at most twice, however many bad rows it has. In the converters, `path` locates the value for error
+messages, as in `.lines.*.sku`.
 """
 
 from __future__ import annotations
@@ -52,7 +59,8 @@ class JsonColumns:
         self._convert = _converter(shape, "")
         self._type = shapes.arrow_type(shape)
         self._python_type = shapes.arrow_type(shapes.with_strings(shape, _is_read_as_string))
-        self._options = pyarrow.json.ParseOptions(
+        """The type that the slow path builds first. It has strings for dates, times and JSON text."""
+        self._parse_options = pyarrow.json.ParseOptions(
             explicit_schema=pa.schema([("v", shapes.arrow_type(_parser_shape(shape)))]),
             unexpected_field_behavior="error",
         )
@@ -60,7 +68,7 @@ class JsonColumns:
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
         """Decode a column without nulls. The shape must fit `target`."""
         try:
-            return DecodedColumn.without_errors(self._finish(self._parse_column(column), target))
+            return DecodedColumn.without_errors(self._to_target(self._parse_column(column), target))
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, _InDoubtError):
             pass
         return self._decode_rows(column, target)
@@ -73,23 +81,30 @@ class JsonColumns:
             return None if value is None else self._convert(value)
 
         def build(values: list[Any]) -> pa.Array:
-            return self._finish(pa.array(values, self._python_type), target)
+            return self._to_target(pa.array(values, self._python_type), target)
 
         return decode_each(column, read, shapes.arrow_type(target), build)
 
-    def _finish(self, array: pa.Array, target: Shape) -> pa.Array:
-        """Parse the dates and times. Unlike Arrow's JSON parser, a cast rejects a missing or unexpected time zone."""
+    def _to_target(self, array: pa.Array, target: Shape) -> pa.Array:
+        """Turn the result of either path into an array of the shape `target`.
+
+        Both paths leave dates and times as strings, and the cast here parses them. Unlike Arrow's JSON parser, a cast
+        rejects a missing or unexpected time zone.
+        """
         return shapes.conform(shapes.cast(array, self._type), self._shape, target)
 
     def _parse_column(self, column: pa.Array) -> pa.Array:
         """Parse all rows at once with Arrow's parser. Raises _InDoubtError, or an error of Arrow."""
-        # Each value becomes the line {"v":VALUE}. A damaged value must not move other values to the wrong rows.
-        # No value can swallow the next line, because `}\n{` is invalid inside a string, an object or an array. So each
-        # value gives at least one row, and if the counts are equal, each value has given exactly one.
+        # Arrow's parser reads one object per line, so each value becomes the line {"v":VALUE}.
+        #
+        # A damaged value must not move other values to the wrong rows. No value can swallow the next line, because `}\n{`
+        # is invalid inside a string, an object or an array. So each value gives at least one row, and if the counts are
+        # equal, each value has given exactly one.
         lines = pc.binary_join_element_wise(b'{"v":', column, b"}\n", b"")
+        # The third buffer of a binary array has all its values back to back, which is the text to parse.
         text = lines.buffers()[2].slice(0, lines.total_values_length)
         reading = pyarrow.json.ReadOptions(use_threads=False, block_size=text.size + 1)
-        table = pyarrow.json.read_json(pa.BufferReader(text), reading, self._options)
+        table = pyarrow.json.read_json(pa.BufferReader(text), reading, self._parse_options)
         if table.num_rows != len(column):
             raise _InDoubtError
         values = table.column(0).combine_chunks()
@@ -102,7 +117,7 @@ class JsonColumns:
 def _may_have_changed_numbers(values: pa.Array, texts: pa.Array) -> bool:
     """Return whether the parser may have rounded a large integer, or read a tiny number as zero."""
     has_zero = False
-    for doubles in _doubles(values):
+    for doubles in _arrays_of_doubles(values):
         magnitudes = pc.min_max(pc.abs(doubles)).as_py()
         if magnitudes["max"] is not None and magnitudes["max"] >= MAX_EXACT_INTEGER:
             return True
@@ -110,6 +125,8 @@ def _may_have_changed_numbers(values: pa.Array, texts: pa.Array) -> bool:
             has_zero = True
     if not has_zero:
         return False
+    # A zero is either a real zero or a number such as 1e-400. Only the text can tell, and searching it is slow, so that
+    # is done last.
     return bool(pc.any(pc.match_substring_regex(texts, _TINY_NUMBER)).as_py())
 
 
@@ -117,14 +134,14 @@ class _InDoubtError(Exception):
     """Arrow's parser may have moved or changed a value."""
 
 
-def _doubles(array: pa.Array) -> Iterator[pa.Array]:
+def _arrays_of_doubles(array: pa.Array) -> Iterator[pa.Array]:
     if pa.types.is_float64(array.type):
         yield array
     elif pa.types.is_list(array.type):
-        yield from _doubles(array.values)
+        yield from _arrays_of_doubles(array.values)
     elif pa.types.is_struct(array.type):
         for index in range(array.type.num_fields):
-            yield from _doubles(array.field(index))
+            yield from _arrays_of_doubles(array.field(index))
 
 
 def _is_time(data_type: pa.DataType) -> bool:
@@ -233,7 +250,10 @@ def _record_converter(shape: Record, path: str) -> _Convert:
 
 
 def _union_converter(shape: Union, path: str) -> _Convert:
-    """Choose the branch by the JSON type of a value. No two branches have the same one."""
+    """Return a converter that chooses a union's branch by the JSON type of the value.
+
+    No two branches have the same JSON type. The result is a struct in which only that branch's field is set.
+    """
     branches = {name: _converter(branch, path) for name, branch in shape.fields.items()}
     json_types = {"boolean": bool, "long": Number, "double": Number, "string": str, "array": list}
     branch_by_type = {json_types.get(name, dict): name for name in branches}
@@ -261,7 +281,10 @@ def _scalar_converter(shape: Scalar, path: str) -> _Convert:
 
 
 def _scalar_reader(data_type: pa.DataType) -> Callable[[Any], Any] | None:
-    """Return a function that raises ValueError or ArithmeticError instead of changing a value."""
+    """Return the function that converts parsed JSON to this type, or None if the type is not supported.
+
+    The function raises ValueError or ArithmeticError for a value that does not fit.
+    """
     if _is_text(data_type) or _is_time(data_type):
         return _to_text
     if pa.types.is_boolean(data_type):
@@ -336,7 +359,10 @@ def _to_decimal(precision: int, scale: int, value: Any) -> Decimal:
 
 
 def _unscaled(digits: str, scale: int) -> int:
-    """Return a number times ten to the power of `scale`, if that is an integer."""
+    """Return a number times ten to the power of `scale`, such as 1999 for "19.99" and the scale 2.
+
+    Raises ValueError if the result is not an integer.
+    """
     number = Decimal(digits)
     if not number:
         return 0

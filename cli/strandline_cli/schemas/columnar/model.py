@@ -1,4 +1,16 @@
-"""The result of decoding a column, and the ways to split a column and join the results without moving a value."""
+"""The result of decoding a column, and the functions that split a column and join the results again.
+
+A *column* is the keys or the values of many records, as one Arrow array. Its result is later placed beside the offsets
+and timestamps of the same records, so row N of the result must belong to row N of the input, even if other rows fail:
+
+    input        values       errors
+    {"id": 1}    {"id": 1}    null
+    {"id":       null         it is not valid JSON
+    null         null         null                     (a tombstone)
+
+Decoders work on parts of a column, such as the rows with one schema. `DecodedColumn.concatenate` and
+`DecodedColumn.interleave` put the results of those parts back in the original order.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +26,10 @@ Sample = Callable[[], Iterable[pa.Array]]
 """Reads the first keys or values of a topic, as binary arrays. The caller stops iterating when it has enough."""
 
 _PARTS: Final = 16
-"""Into how many parts a failed column is split. With two parts, the same bad row would fail four times as often."""
+"""Into how many parts a range of rows is split to find the row that made it fail.
+
+The bad row fails once more at each level of splitting. Halving would need four times as many levels.
+"""
 
 
 class DecodedColumn(NamedTuple):
@@ -46,13 +61,18 @@ class DecodedColumn(NamedTuple):
 
     @classmethod
     def interleave(cls, length: int, groups: Sequence[Group]) -> DecodedColumn:
-        """Join the results for at least one group of rows. A row that is in no group becomes a tombstone."""
+        """Return the result for a column of `length` rows from the results for disjoint groups of its rows.
+
+        There must be at least one group. A row that is in no group becomes a tombstone.
+        """
         import pyarrow.compute as pc
 
         joined = cls.concatenate([group.result for group in groups])
         if len(groups) == 1 and len(joined.values) == length:
             return joined
         rows = pa.concat_arrays([group.rows.cast(pa.int64()) for group in groups])
+        # `rows` maps each joined result to its row. The inverse maps each row to its result, and is null for a row in no
+        # group, for which `take` returns null.
         positions = pc.inverse_permutation(rows, max_index=length - 1)
         return cls(joined.values.take(positions), joined.errors.take(positions))
 
@@ -71,10 +91,12 @@ def decode_each(
     data_type: pa.DataType,
     build: Callable[[list[Any]], pa.Array] | None = None,
 ) -> DecodedColumn:
-    """Decode one row at a time, so that no row can affect another one.
+    """Decode a column one row at a time, so that a bad row becomes an error without affecting any other row.
 
-    `read` turns the bytes of a row into an item, and raises any exception for bad data. `build` turns items into an
-    array of `data_type`, with null for None, and raises ValueError or OverflowError if any item does not fit.
+    First, `read` turns the bytes of each row into a Python object, the *item*. It may raise any exception for bad data.
+    Then `build` turns a list of items into an array of `data_type`, with null for None. It raises ValueError or
+    OverflowError if any item does not fit, and is then called with smaller lists to find that item. Without `build`,
+    the items go directly to `pyarrow.array`.
     """
     items: list[Any] = []
     errors: list[str | None] = [None] * len(column)
@@ -82,7 +104,7 @@ def decode_each(
         try:
             items.append(None if data is None else read(data))
         except MemoryError:
-            raise
+            raise  # The worker process has exceeded its limit, which its parent handles.
         except Exception as error:  # noqa: BLE001 - the libraries raise many types for invalid input
             errors[len(items)] = reason_of(error)
             items.append(None)

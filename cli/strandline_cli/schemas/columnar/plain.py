@@ -1,4 +1,8 @@
-"""Decodes columns of bytes, text, integers and UUIDs. This takes linear time, so it needs no worker process."""
+"""Decodes columns in the *plain* formats, which need no schema: bytes, text, integers and UUIDs.
+
+The work is proportional to the size of the data, whatever its content. So unlike the other formats, these are decoded
+in the caller's process, without the limits of the worker process.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ def decode_plain(column: pa.Array, format_name: str) -> DecodedColumn:
         try:
             return DecodedColumn.without_errors(column.cast(pa.string()))
         except pa.ArrowInvalid:
+            # The cast does not say which row is invalid, so each row is decoded separately.
             return decode_each(column, _to_text, pa.string())
     return decode_each(
         column, lambda data: json.loads(key_types.to_json(data, format_name)), PLAIN_TYPES[format_name]

@@ -1,10 +1,18 @@
-"""Decodes a column of Protobuf messages in two steps.
+"""Decodes a column of Protobuf messages into an Arrow array. It runs in the worker process.
 
-1. Google's runtime parses each message and serializes it again. This rejects a bad message in its own row, and leaves one
-   value for each oneof and map key. ptars alone would keep both values, and drop undeclared fields without an error.
-2. ptars converts all those messages to Arrow at once. It gets a simplified schema with the same encoding, which has no
-   maps, enums, recursion or well-known types, because it would round timestamps and fail on some maps. Arrow's functions
-   then restore those types.
+The library ptars converts many messages to Arrow at once, and is fast, but is not exact for every input. So it gets
+only cleaned messages and a simplified schema:
+
+1. Google's runtime *normalizes* each message, by parsing it and serializing it again. A bad message thus fails in its
+   own row. If the bytes set a oneof or a map key twice, only the last value remains. ptars alone would keep both
+   values, and would drop undeclared fields without an error.
+2. ptars reads the normalized messages with a *simplified schema*. That schema describes the same bytes, but has no
+   maps, enums, recursion or well-known types, because ptars would round timestamps and fail on some maps. For example,
+   an enum is declared as an integer, and a map as a list of entries.
+3. Arrow's functions *restore* the real types, for example by replacing an enum's numbers with their names.
+
+For each field and message, a `_Plan` holds its declaration in the simplified schema, the function that restores it, and
+its type in the column (its *shape*).
 """
 
 from __future__ import annotations
@@ -44,6 +52,7 @@ _TIMES: Final = {
     "google.protobuf.Duration": Scalar("duration", pa.duration("ns")),
 }
 _WRAPPERS: Final = "google/protobuf/wrappers.proto"
+"""The file of Google's messages that wrap one scalar, such as Int32Value. In a column, they become that scalar."""
 _DECIMAL: Final = "confluent.type.Decimal"
 _NANOS_PER_SECOND: Final = pa.scalar(10**9, pa.int64())
 
@@ -61,7 +70,10 @@ class _Plan(NamedTuple):
 
 
 class _SplitRows(NamedTuple):
-    """The rows of a column, split by the message that their indexes select."""
+    """The rows of a column, split by their message type.
+
+    A schema can declare several messages. Each row begins with *indexes* that select one; see `Protobuf.split`.
+    """
 
     by_message: dict[str, dict[int, bytes]]
     """For each message's full name, the data after the indexes by row number."""
@@ -86,7 +98,10 @@ class ProtobufColumns:
         return names
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
-        """See `ColumnFormat.shapes`."""
+        """Return the shapes of the named messages, or that of the first message if the schema has none of them.
+
+        `message_names` are those in the sample, so they may come from the records of another version of the schema.
+        """
         declared = self._protobuf.message_names
         names = [name for name in declared if name in message_names]
         if not names:
@@ -161,7 +176,11 @@ def _has_valid_message(message_class: Any, messages: Iterable[bytes]) -> bool:
 
 
 def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
-    """Return the function that checks a message and serializes it again, with sorted maps."""
+    """Return a function that parses a message and serializes it again, with sorted maps.
+
+    The function raises DecodeError for invalid bytes. It raises SchemaError if the message has fields that the schema
+    does not declare, because the column has no place for them and they would be lost unnoticed.
+    """
     parse = message_class.FromString
 
     def normalize(data: bytes) -> bytes:
@@ -181,9 +200,10 @@ class _MessageReader:
 
     def __init__(self, compiled: Protobuf, name: str) -> None:
         self._protobuf = compiled
-        self._limit = shapes.SizeLimit()
+        self._size_limit = shapes.SizeLimit()
         self._is_recursive = functools.cache(_is_recursive)
-        # In proto2, ptars returns null for every absent field.
+        # The simplified schema, which `_plan_fields` fills. It uses proto2, for which ptars returns null for every absent
+        # field. `_plan_scalar` fills in the default value where the real schema asks for it.
         self._file = descriptor_pb2.FileDescriptorProto(name="simplified.proto", syntax="proto2")
         self._root = self._plan_message(compiled.message_class(name).DESCRIPTOR, 0)
         self.shape = self._root.shape
@@ -199,18 +219,22 @@ class _MessageReader:
         """Return one value for each message, and null for None. Raises ValueError."""
         stored = pa.array(messages, pa.binary())
         if self._handler is not None:
+            # A null row is read as an empty message, and is made null again below.
             batch = self._handler.array_to_record_batch(stored.fill_null(b""))
             fields = dict(zip(batch.schema.names, batch.columns, strict=True))
             stored = shapes.struct_array(fields, stored.is_null())
         return self._root.restore(stored)
 
     def _plan_message(self, message: Any, depth: int) -> _Plan:
-        # The user's outermost message gets its own fields even if it is recursive. Only the nested copies become JSON.
+        """Return the plan for a message, which becomes a record, a scalar (for some standard types) or JSON text."""
+        # An Arrow type cannot contain itself, so a recursive message becomes JSON text. The user's outermost message is
+        # exempt, so that it keeps its fields, and only its nested occurrences become JSON.
         is_own_root = depth == 0 and not message.full_name.startswith("google.protobuf.")
         needs_json = _has_fields_that_ptars_drops(message) or (
             not is_own_root and self._is_recursive(message)
         )
         if needs_json:
+            # A nested message is encoded like a field of bytes. So ptars returns it unparsed, and `_to_json` parses it.
             return _Plan(shapes.JSON_TEXT, functools.partial(self._to_json, message), Field.TYPE_BYTES)
         plan = self._plan_fields(message, depth)
         if message.full_name in _TIMES:
@@ -251,7 +275,7 @@ class _MessageReader:
         return _Plan(shape, restore, Field.TYPE_MESSAGE, stored.name)
 
     def _plan_field(self, field: Any, depth: int) -> _Plan:
-        self._limit.count(depth)
+        self._size_limit.count(depth)
         if field.message_type is None:
             plan = _plan_scalar(field)
         elif field.message_type.GetOptions().map_entry:
@@ -287,11 +311,13 @@ def _field_messages(message: Any) -> Iterator[Any]:
 
 
 def _has_fields_that_ptars_drops(message: Any) -> bool:
+    """Return whether a message has groups or extensions, two features of proto2 that ptars does not read."""
     has_groups = any(field.type == Field.TYPE_GROUP for field in message.fields)
     return has_groups or bool(message.file.pool.FindAllExtensions(message))
 
 
 def _plan_scalar(field: Any) -> _Plan:
+    """Return the plan for a field that is not a message. An enum is read as an integer, and restored to its name."""
     is_enum = field.enum_type is not None
     if is_enum:
         shape = shapes.INT
@@ -299,7 +325,9 @@ def _plan_scalar(field: Any) -> _Plan:
         shape = shapes.BYTES
     else:
         shape = _SCALARS[field.cpp_type]
-    # A field without presence is not written if it has the default value. A map's key and value always have a value.
+    # A field has *presence* if Protobuf can tell "not set" from the default value, and then an absent field is null. Any
+    # other field is omitted when it has the default value, so absent means 0 or "", which is filled in. The same applies
+    # to the key and the value of a map's entry.
     is_optional = field.has_presence and not field.containing_type.GetOptions().map_entry
     default = None if field.is_repeated or is_optional else pa.scalar(field.default_value, shape.type)
 
@@ -325,6 +353,7 @@ def _plan_scalar(field: Any) -> _Plan:
 
 
 def _plan_map(entry: _Plan) -> _Plan:
+    """Return the plan for a map, from the plan of its entry. Protobuf encodes a map as a list of key-value messages."""
     assert isinstance(entry.shape, Record), "an entry is a message"
 
     def restore(array: pa.Array) -> pa.Array:
@@ -336,9 +365,10 @@ def _plan_map(entry: _Plan) -> _Plan:
 
 
 def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
-    """Convert seconds and nanoseconds to nanoseconds."""
+    """Convert the seconds and nanoseconds of a Timestamp or Duration to Arrow's 64-bit count of nanoseconds."""
     seconds, nanos = array.flatten()
-    # The earliest time fits 64 bits, but its whole seconds alone do not. So one second moves into the nanoseconds.
+    # The earliest time that fits is about -9223372036.85 s, which a Timestamp stores as -9223372037 s plus 0.15 s.
+    # Multiplying those whole seconds would overflow. So for a negative time, one second moves into the nanoseconds.
     moved_seconds = pc.less(seconds, 0).cast(pa.int64())  # 1 for a negative time, and otherwise 0
     seconds = pc.add(seconds, moved_seconds)
     nanos = pc.subtract(nanos, pc.multiply(moved_seconds, _NANOS_PER_SECOND))

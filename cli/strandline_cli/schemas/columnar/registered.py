@@ -1,4 +1,14 @@
-"""Decodes a column whose records name their schemas in a registry. Its shape unites the shapes of all those schemas."""
+"""Decodes a column whose records name their schemas in a registry.
+
+The records of one topic may use many schemas, even of different formats, but a column has one type (its *shape*).
+`RegisteredColumns` therefore works in two phases:
+
+1. The constructor gets the shape of each version of the topic's subject, and of each other schema that occurs in a
+   sample of the first records. It merges them into one shape, which then never changes.
+2. `decode` groups the rows by schema, has the worker process decode each group to that shape, and restores their order.
+
+A record with a schema that was not known in the first phase is decoded if it fits the shape, and is an error otherwise.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +31,15 @@ class RegisteredColumns:
     def __init__(
         self, catalog: Catalog, worker: ColumnWorker, sample: list[SchemaRows], json_shape: Shape | None
     ) -> None:
-        """Fix the shape for the subject's versions and the sample's schemas. `json_shape` is the caller's choice."""
+        """Choose the column's shape. Raises SchemaError if no schema is usable.
+
+        `sample` has the first records, grouped by schema. `json_shape` is the type that the user gave for JSON Schema
+        records, or None to infer it.
+        """
         self._catalog = catalog
         self._worker = worker
-        self._reasons: list[str] = []
-        """Why schemas could not be used."""
+        self._rejection_reasons: list[str] = []
+        """Why each rejected schema is unusable. The first reason is reported if no usable schema remains."""
         schemas_outside_subject = sorted({group.schema for group in sample} - set(catalog.versions))
         schemas = [*catalog.versions, *schemas_outside_subject]
         self._json_shape = self._choose_json_shape(schemas, sample, json_shape)
@@ -51,6 +65,8 @@ class RegisteredColumns:
 
     def _unite_shapes(self, schemas: list[Schema], sample: list[SchemaRows]) -> Shape:
         """Return a shape that holds the records of all usable schemas."""
+        # A Protobuf schema may declare many messages, of which most are only used as fields. So only the messages that
+        # the sample's records have become part of the shape.
         message_names: set[str] = set()
         for group in sample:
             message_names.update(self._message_names(group))
@@ -62,31 +78,35 @@ class RegisteredColumns:
             usable_shapes.append(self._json_shape)
         if usable_shapes:
             return functools.reduce(shapes.merge, usable_shapes)
-        if self._reasons:
-            raise SchemaError(self._reasons[0])
+        if self._rejection_reasons:
+            raise SchemaError(self._rejection_reasons[0])
         raise SchemaError(f"{self._catalog.subject} declares no message")
 
     def decode(self, column: pa.Array) -> DecodedColumn:
         """Decode a binary column that has at least one row."""
         by_schema, rejected = self._catalog.group(column)
         groups = [Group(group.rows, self._decode_schema(group.schema, group.data)) for group in by_schema]
+        # `interleave` needs at least one group, even if every row is a tombstone.
         if len(rejected.rows) or not groups:
             nulls = pa.nulls(len(rejected.rows), self._type)
             groups.append(Group(rejected.rows, DecodedColumn(nulls, rejected.reasons)))
         return DecodedColumn.interleave(len(column), groups)
 
     def _decode_schema(self, schema: Schema, data: pa.Array) -> DecodedColumn:
+        """Decode the rows that have one schema. If the schema is unusable, they all become errors."""
         try:
             if schema.type != JSON:
                 values, errors = self._worker.decode(data, schema, self.shape)
             elif self._json_shape is not None:
                 values, errors = self._worker.decode_json(data, self._json_shape, self.shape)
             else:
+                # No JSON Schema was known when the shape was chosen, so the column has no place for these records.
                 values, errors = DecodedColumn.failed(len(data), self._type, shapes.MISFIT)
         except UnusableSchemaError as error:
             self._catalog.reject(schema, str(error))
             return DecodedColumn.failed(len(data), self._type, str(error))
         if errors.null_count < len(errors):
+            # Put the schema id before each error. Rows without an error stay null.
             errors = pc.binary_join_element_wise(f"schema {schema.id} cannot decode it", errors, ": ")
         return DecodedColumn(values, errors)
 
@@ -99,6 +119,10 @@ class RegisteredColumns:
             return []  # `_shapes_or_reject` reports a bad schema, and `decode` reports a bad record.
 
     def _shapes_or_reject(self, schema: Schema, message_names: list[str]) -> list[Shape]:
+        """Return the shapes of an Avro or Protobuf schema.
+
+        If the schema is unusable, return none and reject it in the catalog, so that only its own records become errors.
+        """
         try:
             return self._worker.shapes(schema, message_names)
         except UnusableSchemaError as error:
@@ -106,5 +130,5 @@ class RegisteredColumns:
         except LimitError as error:
             reason = f"schema {schema.id} cannot be used: {error}"
         self._catalog.reject(schema, reason)
-        self._reasons.append(reason)
+        self._rejection_reasons.append(reason)
         return []

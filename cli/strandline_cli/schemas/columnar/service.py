@@ -1,7 +1,15 @@
-"""The operations on columns that the worker process offers. `client` is their caller.
+"""Handles the requests for columns inside the worker process. `client` sends them from the parent process.
 
-Arrays cross the pipe in Arrow's IPC format, and shapes as pickles. Each request has all that it needs besides a compiled
-schema, so a new worker can continue where a stopped one was.
+| operation | arguments | result |
+|---|---|---|
+| start | none | None; the request only makes the worker import this module, and so pyarrow |
+| infer_json | sample, JSON Schemas | the shape (the column type) for that JSON |
+| decode_json | shape, target shape, column | values and errors |
+| message_names, shapes, decode | schema handle, schema type, the method's arguments | see `ColumnFormat` |
+
+Arrays cross the pipe in Arrow's IPC format, and shapes as pickles. Apart from the compiled schemas, the worker keeps
+only caches between requests. So if it is stopped for exceeding a limit, a new worker can continue with the next
+request.
 """
 
 from __future__ import annotations
@@ -20,14 +28,20 @@ from strandline_cli.schemas.model import AVRO, Schema, SchemaError
 
 
 class ColumnFormat(Protocol):
-    """An Avro or Protobuf schema for columns. The columns have no nulls, and their rows begin after the schema id."""
+    """Decodes columns with one Avro or Protobuf schema.
+
+    The columns that it gets have no nulls, and the schema id is already removed from each row.
+    """
 
     def message_names(self, sample: pa.Array) -> list[str]:
-        """Return the Protobuf messages of which the sample has a valid record."""
+        """Return the full name of each Protobuf message of which the sample has a valid record. Avro has none."""
         ...
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
-        """Return the shapes of those messages, or else the shape of the schema's first type. Raises SchemaError."""
+        """Return the shapes that this schema contributes to the column. Raises SchemaError.
+
+        They are those of the named Protobuf messages, or else the shape of the schema's first or only type.
+        """
         ...
 
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
@@ -36,7 +50,11 @@ class ColumnFormat(Protocol):
 
 
 def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
-    """Run an operation. Any exception means that the worker is broken, and not that the data is bad."""
+    """Run one of the operations in the module's table. `formats` has the compiled schemas by their handles.
+
+    Bad records and unusable schemas are reported in the result, so that the caller can turn them into errors in their
+    rows. An exception means that the request as a whole has failed.
+    """
     if operation == "start":
         return None
     if operation == "infer_json":
@@ -44,16 +62,17 @@ def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
     if operation == "decode_json":
         shape, target, column = arguments
         return to_ipc(*_json_columns(shape).decode(_array_of(column), _unpickle(target)))
-    # The other operations use a compiled schema. They return (why the schema is unusable, None) or (None, result).
+    # The other operations use a compiled schema, which may turn out to have no Arrow type. They return `(reason, None)`
+    # in that case, and otherwise `(None, result)`.
     schema_handle, schema_type, *arguments_of_format = arguments
     try:
         columns = _column_format(formats[schema_handle], schema_type)
-        return None, _run(columns, operation, *arguments_of_format)
+        return None, _call_format(columns, operation, *arguments_of_format)
     except SchemaError as error:
         return str(error), None
 
 
-def _run(columns: ColumnFormat, operation: str, *arguments: Any) -> Any:
+def _call_format(columns: ColumnFormat, operation: str, *arguments: Any) -> Any:
     if operation == "message_names":
         return columns.message_names(_array_of(arguments[0]))
     if operation == "shapes":
@@ -85,6 +104,7 @@ def _column_format(compiled: Any, schema_type: str) -> ColumnFormat:
 
 @functools.lru_cache(maxsize=1)
 def _json_columns(shape: bytes) -> JsonColumns:
+    """Return the decoder for a pickled shape. Every block of a read has the same shape, so the last decoder is cached."""
     return JsonColumns(_unpickle(shape))
 
 

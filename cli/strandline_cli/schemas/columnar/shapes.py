@@ -1,14 +1,19 @@
-"""The type of a column, and how the types of several schemas become one.
+"""Describes the type of a column, and merges the types of several schemas into one.
 
-A shape is an Arrow type together with what Arrow forgets: the names of types, and whether a struct is a record or a union.
-Each schema has its own shape. `merge` unites those of a topic, and `conform` converts an array to the united shape:
+A topic's schema changes over time, but all rows of an Arrow column must have the same type. Arrow's types lack what is
+needed to merge them: the names of records, and whether a struct is a record or a union. A *shape* is a type with that
+information. Each schema has its own shape, and `merge` returns one that holds the values of both:
 
     version 1   {id: int,  note: string}
     version 2   {id: long, note: double, paid: boolean}
-    united      {id: long, note: {string: string, double: double}, paid: boolean}
+    merged      {id: long, note: {string: string, double: double}, paid: boolean}
 
-Types are widened only if that changes no value. All other differences become a union, which is a struct with one field
-for each type. Every value may be null.
+A type is *widened* only if that changes no value, as from int to long. Any other difference gives a *union*, which is a
+struct with one field (*branch*) for each type. Every value may be null, so the rows of version 1 have a null `paid`.
+
+A decoder reads records in their own shape (the *source*), checks with `fits` that the merged shape (the *target*) can
+hold them, and converts the array with `conform`. These functions treat the *root*, the outermost type of a key or
+value, specially; `merge` explains why.
 """
 
 from __future__ import annotations
@@ -25,13 +30,18 @@ from strandline_cli.schemas.model import SchemaError
 T = TypeVar("T")
 
 MAX_DEPTH: Final = 24
-"""Arrow's interfaces allow 64 levels, and a map or a union of versions takes two of them."""
+"""The limit for the nesting of a schema.
+
+Arrow's interfaces allow 64 levels. One level of a schema can take two of those, if it is a map or becomes a union.
+"""
 MAX_FIELDS: Final = 10_000
+"""The limit for the fields of a schema, at all levels together."""
 MAX_DECIMAL_DIGITS: Final = 38
 """The precision of Arrow's 128-bit decimals. DuckDB and Polars do not read wider ones exactly."""
 MISFIT: Final = (
     "its type does not fit the column, whose type comes from the subject's versions and the first records"
 )
+"""The error for a record whose schema was unknown when the column's shape was chosen, and does not fit that shape."""
 _TIME_UNITS: Final = ("s", "ms", "us", "ns")
 
 
@@ -54,7 +64,7 @@ class Record:
 
 @dataclasses.dataclass(frozen=True)
 class ListOf:
-    """A list."""
+    """A list whose items all have the shape `item`."""
 
     item: Shape
     name: str = "array"
@@ -62,7 +72,7 @@ class ListOf:
 
 @dataclasses.dataclass(frozen=True)
 class MapOf:
-    """A map."""
+    """A map. Its keys are always scalars, so they have only an Arrow type."""
 
     key: pa.DataType
     value: Shape
@@ -92,8 +102,9 @@ BYTES: Final = Scalar("bytes", pa.binary())
 JSON_TEXT: Final = Scalar("json", pa.json_())
 """A value that has no fixed Arrow type, such as one of a recursive type."""
 _NO_FIELDS: Final[dict[str, Shape]] = {"_empty": NULL}
-"""Parquet cannot store a struct without fields."""
-# Each type can hold every value of the types in its list. Narrower types come first.
+"""The placeholder for the fields of an empty record, because Parquet cannot store a struct without fields."""
+# Each key can hold every value of the types in its list. The first match is used, so int32 and uint32 become int64 and
+# not float64.
 _WIDER_TYPES: Final = {
     pa.int64(): [pa.int32(), pa.uint32()],
     pa.uint64(): [pa.uint32()],
@@ -104,7 +115,11 @@ _WIDER_TYPES: Final = {
 
 
 class SizeLimit:
-    """Limits a shape while it is built. A small schema that uses each type twice can describe billions of fields."""
+    """Counts the fields of a shape while it is built, and stops the build if the shape gets too large.
+
+    A shape repeats a named type wherever it is used. If A has two fields of type B, B has two of type C, and so on,
+    then thirty small types expand to a billion fields.
+    """
 
     def __init__(self) -> None:
         self._fields = 0
@@ -131,7 +146,11 @@ def arrow_type(shape: Shape) -> pa.DataType:
 
 
 def with_strings(shape: Shape, is_replaced: Callable[[Scalar], bool]) -> Shape:
-    """Return a shape with strings instead of some types, for `pyarrow.array`. `cast` restores those types."""
+    """Return a shape in which the scalars that `is_replaced` selects are strings.
+
+    `pyarrow.array` cannot build every type from Python strings, for example timestamps. A decoder builds the array with
+    this shape instead, and then gets the real types with `cast`.
+    """
     if isinstance(shape, Scalar):
         return STRING if is_replaced(shape) else shape
     if isinstance(shape, ListOf):
@@ -143,7 +162,10 @@ def with_strings(shape: Shape, is_replaced: Callable[[Scalar], bool]) -> Shape:
 
 
 def cast(array: pa.Array, data_type: pa.DataType) -> pa.Array:
-    """Cast the scalars of an array that is not a slice. Arrow's own cast damages a nested array of the type null."""
+    """Cast each scalar in a nested array to its type in `data_type`. The array must not be a slice of a larger one.
+
+    Arrow's own cast is used only for the scalars, because it damages a nested array of the type null.
+    """
     if array.type == data_type:
         return array
     if pa.types.is_null(array.type):
@@ -165,14 +187,17 @@ def _cast_field(array: pa.StructArray, index: int, data_type: pa.DataType) -> pa
 
     if array.type.field(index).type == data_type:
         return array.field(index)
-    # Under a null struct, `pyarrow.array` stores empty strings, which are not dates. `struct_field` makes them null.
+    # Where the struct is null, `pyarrow.array` has put an empty string in the field, which would fail a cast to a date.
+    # Unlike `array.field`, `struct_field` returns null in those rows.
     return cast(pc.struct_field(array, [index]), data_type)
 
 
 def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
     """Return a shape that can hold the values of both shapes.
 
-    At the root, records with different names are different events, and stay apart. Elsewhere, the type was renamed.
+    Two records at the root with different names, such as Order and Refund, are different kinds of events in one topic,
+    so they become the branches of a union. Inside a field (`is_root` is false), another name means that the type was
+    renamed, so the fields of the two records are merged.
     """
     if first == NULL:
         return second
@@ -202,6 +227,7 @@ def _add_branch(branches: dict[str, Shape], name: str, branch: Shape) -> None:
 
 
 def _branches(shape: Shape) -> dict[str, Shape]:
+    """Return a union's branches by name. Any other shape counts as a union with one branch."""
     return shape.fields if isinstance(shape, Union) else {shape.name: shape}
 
 
@@ -229,6 +255,7 @@ def _widen(first: Shape, second: Shape, *, is_root: bool) -> Shape | None:
 
 
 def _wider_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
+    """Return a scalar type that holds the values of both types, or None if there is none."""
     if first == second:
         return first
     if pa.types.is_decimal(first) and pa.types.is_decimal(second):
@@ -266,9 +293,11 @@ def fits(source: Shape, target: Shape, *, is_root: bool = True) -> bool:
 
 
 def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str, str]:
-    """Pair the branches of `source` with branches of `target` that they fit, and use each branch at most once.
+    """Decide which branch of the union `target` receives each branch of `source`.
 
-    The result maps the name of a target branch to the name of its source branch. Equal names are paired first.
+    The result maps the name of a target branch to the name of its source branch. Branches with equal names are paired
+    first. Each remaining source branch takes the first free target branch that it fits, and is left out if there is
+    none.
     """
     branches = _branches(source)
     shared_names = [name for name in branches if name in target.fields]
@@ -286,8 +315,11 @@ def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str
 
 
 def conform(array: pa.Array, source: Shape, target: Shape, *, is_root: bool = True) -> pa.Array:
-    """Convert an array that is not a slice to a shape that it `fits`. Raises ValueError if a value is out of range."""
-    # Shapes are also equal if their fields are in another order.
+    """Convert an array of the shape `source` to the shape `target`. Raises ValueError if a value is out of range.
+
+    The caller must have checked the shapes with `fits`, and the array must not be a slice of a larger one.
+    """
+    # Two shapes are equal even if their fields are in another order, so the Arrow types must be compared too.
     if source == target and array.type == arrow_type(target):
         return array
     if source == NULL:
