@@ -1,11 +1,21 @@
-"""Tiered storage within a broker: owns the bucket and the components that use it.
+"""Runs tiered storage within a broker: opens the bucket, and keeps the led partitions uploading to it.
 
-`Tiering` keeps one archiver for each tiered partition that this broker leads. `roles_changed` starts and stops
-archivers. `run` visits them twice a second to upload new segments, roll old ones, apply retention and start scrubs.
+Tiered storage copies the sealed segments of a log to an object store, the *bucket*, so that brokers can delete their
+local copies and a lost cluster can be restored. Three terms recur:
 
-Only the first archiver of an epoch may write. A broker that leads again in the same epoch, after a restart or a log
-failure, only reads, because its earlier requests may still land (design 3.3 and 7.3). After a restart the controller
-assigns a new epoch. After a log failure the broker requests one itself.
+- A *manifest* is the object that lists the uploaded segments of one partition.
+- An *archiver* does the uploads of one partition during one leadership, and writes its manifests.
+- A *scrub* compares a manifest with the objects that really are in the bucket.
+
+A broker with a bucket has one `Tiering`. The broker calls `roles_changed` when it gains or loses leaderships, which
+starts and stops archivers. The task `run` *polls* every archiver twice a second. A poll seals the active segment if its
+records have waited too long, uploads sealed segments, and applies retention or starts a scrub when those are due.
+
+The key of a manifest consists of the leader epoch and a sequence number, and no key may ever get two different contents.
+A broker that leads again in the same epoch, after a restart or a log failure, does not know which keys it has used, and
+its earlier requests may still reach the bucket. Only the first archiver of an epoch may therefore write (design 3.3 and
+7.3). A later archiver serves reads until there is a new epoch. After a restart the controller assigns that epoch on its
+own. After a log failure the broker requests it.
 
 `keeper.BucketKeeper` writes the other objects that a restore needs.
 """
@@ -74,18 +84,21 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.5
 PROBE_INTERVAL_S = 30.0
+"""The pause before an unusable bucket is probed again."""
 RESTART_AFTER_S = 30.0
 """Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
 """Retention is applied once in this many polls."""
 FULL_VOLUME_S = 30.0
-"""How long a volume counts as full after the last request to free space. It covers several rounds of retention."""
+"""How long a volume counts as full after a call of `expire_soon`. Retention is applied several times within this period."""
 UPLOADS_PER_PARTITION = 2
+"""The number of segments that one archiver uploads at a time. The broker's total has its own setting."""
 MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
 CACHE_DIRECTORY = "tier-cache"
 """Subdirectory of the data directory. It is emptied at startup."""
 _LOADING_PHASES = (ArchiverPhase.CLAIMING, ArchiverPhase.LISTING, ArchiverPhase.LOADING)
+"""The phases in which an archiver has not loaded its manifest yet."""
 
 
 class TierProblem(NamedTuple):
@@ -122,7 +135,9 @@ class TierStats(NamedTuple):
     object_bytes: int = -1
     """The size of the objects that hold those records."""
     remote_log_start: int = -1
+    """The manifest's log start offset."""
     remote_end: int = -1
+    """The offset after the manifest's last record, from which the uploads continue."""
     unprotected_bytes: int = -1
     """The size of the local data that is not in the bucket yet."""
     unprotected_age_ms: int = -1
@@ -130,6 +145,7 @@ class TierStats(NamedTuple):
     problem: str = ""
     """Why the archiver is stuck or the leader cannot serve yet."""
     problems: tuple[TierProblem, ...] = ()
+    """The ranges of records that consumers cannot read."""
     compacted_bytes: int | None = None
     """The size of a compacted log that is complete on the volume, and None for any other log."""
     should_copy: bool = True
@@ -146,14 +162,14 @@ def unprotected_bytes(log: Log, end_offset: int) -> int:
     return sum(segment.size for segment in log.segments[first:])
 
 
-def _first_unprotected(archiver: Archiver) -> int:
+def _first_offset_to_upload(archiver: Archiver) -> int:
     """Return the first offset that is not in the bucket. Until the manifest is loaded, the last known offset applies."""
     log, manifest = archiver.partition.log, archiver.state.published
     uploaded_end = manifest.end_offset if manifest is not None else log.append_times.uploaded_end
     return max(uploaded_end, log.start_offset)
 
 
-def _cutoff_ms(log: Log, now_ms: int) -> int:
+def _retention_cutoff_ms(log: Log, now_ms: int) -> int:
     """Return the time before which records have expired, or NO_TIMESTAMP if they never expire."""
     retention_ms = log.config.retention_ms
     return now_ms - retention_ms if retention_ms >= 0 else NO_TIMESTAMP
@@ -174,6 +190,7 @@ def _stuck_stats(archiver: Archiver, partition: Partition, problem: str) -> Tier
 
 
 def _allows_unclean_elections(view: ClusterView, topic_id: UUID) -> bool:
+    """Return whether the user has accepted a loss of the topic's records, by enabling unclean leader elections."""
     topic = view.visible_or_hidden(topic_id)
     return topic is not None and any(part.unclean_leader_election for part in topic.slices)
 
@@ -222,13 +239,25 @@ class Tiering:
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
         problems: Problems | None = None,
     ) -> None:
-        """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
+        """Create the caches and the uploader. Raises IdentityError if the cluster id is not a UUID.
+
+        Without `cache_directory`, remote reads have no disk cache. The callbacks read facts about the cluster that can
+        change while the broker runs:
+
+        - `restored_at_ms` returns when the cluster was restored from a bucket, or 0 if it never was.
+        - `is_temporary` returns whether the cluster is a temporary restore, whose tiered records never expire.
+        - `is_retention_paused` returns whether retention is paused after a restore to an earlier time.
+        - `suspension` describes the time for which the cluster was suspended.
+        - `purged_ids` returns the ids of the topics that are permanently deleted.
+        - `may_lose_records` returns whether a topic prefers the loss of unreadable records to being unavailable.
+        """
         try:
             self.cluster_id = UUID(cluster_id)
         except ValueError as error:
             raise IdentityError(f"tiered storage needs a UUID as cluster id, not {cluster_id!r}") from error
         self._config = config
         self.store = BucketGate(store)
+        """The bucket, behind the gate that rejects writes while another copy of the cluster may own the bucket."""
         self.problems = problems if problems is not None else Problems(clock.now_ms)
         self.counts = counts
         """Requests sent to the bucket so far."""
@@ -244,10 +273,11 @@ class Tiering:
         self._loop = asyncio.get_running_loop()
         self._executor = threads.pool("tiering")
         self._archivers: dict[PartitionId, Archiver] = {}
+        # The running searches for the earlier uploads of untiered partitions. See `earlier_uploads`.
         self._searches: dict[PartitionId, UploadSearch] = {}
         self._listings = Listings(clock, rng)
-        # The last epoch of each partition in which something may have been written to the bucket. It guards invariant 4, so
-        # an entry is removed only when its topic is purged and can never be written again.
+        # The last epoch of each partition in which this process may have written to the bucket. A forgotten epoch could
+        # get a second writer, so an entry is removed only when its topic is purged and can never be written again.
         self._last_written_epoch: dict[PartitionId, int] = {}
         self._purged_ids = purged_ids
         self._may_lose_records = may_lose_records
@@ -258,12 +288,14 @@ class Tiering:
         self._restart_at: dict[PartitionId, float] = {}
         # The tasks that close former archivers, as an ordered set.
         self._closing: dict[asyncio.Task[None], None] = {}
+        # When retention next examines the records that are not uploaded yet.
         self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
         self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
         self._is_retention_paused = is_retention_paused
         # Until this monotonic time the volume counts as full.
         self._full_until = float("-inf")
         self._suspension = suspension
+        # A copy of `ReplicaManager.protects_compacted`, which the archivers read through a callback.
         self._protects_compacted = False
         self._cache_executor = threads.pool("tier-cache")
         disk_cache = self._disk_cache(cache_directory)
@@ -363,7 +395,10 @@ class Tiering:
         return any(archiver.state.phase in _LOADING_PHASES for archiver in self._archivers.values())
 
     def divergences(self) -> list[str]:
-        """Return the incidents of the logs that diverge from their manifests and wait for an acceptance."""
+        """Return an incident id for each log that contradicts its manifest.
+
+        An administrator who annotates the Cluster with such an id lets the logs replace the bucket's records.
+        """
         return [archiver.divergence for archiver in self._archivers.values() if archiver.divergence]
 
     # -- roles ---------------------------------------------------------------------------------------------------------
@@ -387,16 +422,21 @@ class Tiering:
                 continue  # the leadership is unchanged
             self._scrub_at.pop(key, None)
             self._restart_at.pop(key, None)
-            self._retire(key, archiver)
+            self._remove_archiver(key, archiver)
             if archiver.state.phase is ArchiverPhase.SUPERSEDED or archiver.state.mismatch is not None:
                 contested.add(key)
         for key, partition in led.items():
             if key not in self._archivers:
-                self._begin(key, partition, distrusts_epochs=key in contested)
+                self._start_archiver(key, partition, distrusts_epochs=key in contested)
         self._update_searches(replicas, keys)
 
     def _update_searches(self, replicas: ReplicaManager, keys: Collection[PartitionId] | None) -> None:
-        """Keep a search for earlier uploads for each aligning leader that has no tier."""
+        """Start and cancel the searches for earlier uploads, to match the leadership of these partitions.
+
+        A leader that was elected with a possible loss of records must *align* its log, which means comparing the log with
+        the bucket before it serves. If its partition is not tiered, a search finds out whether the bucket has anything to
+        compare.
+        """
         led = {key: partition for key, partition in replicas.led(keys) if partition.is_leader}
         affected = list(self._searches) if keys is None else keys
         for key in affected:
@@ -410,11 +450,17 @@ class Tiering:
             if partition.alignment is Alignment.LOG and partition.tier is None and key not in self._searches:
                 bucket_keys = PartitionKeys(self.cluster_id, partition.topic, *key)
                 bucket = BucketEffects(self.store, bucket_keys, partition.leader_epoch, self._new_id)
-                on_found = partial(self._begin, key, partition)
+                on_found = partial(self._start_archiver, key, partition)
                 self._searches[key] = UploadSearch(partition, bucket, self._listings, on_found)
 
-    def _begin(self, key: PartitionId, partition: Partition, *, distrusts_epochs: bool = False) -> None:
-        """Start an archiver. It may write only if the epoch was assigned to this incarnation and is still unused."""
+    def _start_archiver(
+        self, key: PartitionId, partition: Partition, *, distrusts_epochs: bool = False
+    ) -> None:
+        """Start an archiver. It may write only if the epoch was assigned to this run of the broker and is still unused.
+
+        `distrusts_epochs` means that the previous archiver found another writer's objects. The new archiver then compares
+        batches, because equal leader epochs no longer prove that the log and the bucket have the same records.
+        """
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
         topic_id, index = key
@@ -422,13 +468,15 @@ class Tiering:
         last_written_epoch = self._last_written_epoch.get(key, -1)
         # The last epoch of a purged topic may be forgotten already, so its archiver must not write.
         is_purged = topic_id in self._purged_ids()
-        is_own = leadership.state.leader_incarnation == self.incarnation and not is_purged
-        is_new = is_own and last_written_epoch < epoch
+        is_own_epoch = leadership.state.leader_incarnation == self.incarnation and not is_purged
+        is_first_writer = is_own_epoch and last_written_epoch < epoch
         if not is_purged:
             self._last_written_epoch[key] = max(epoch, last_written_epoch)
         keys = PartitionKeys(self.cluster_id, partition.topic, topic_id, index)
-        # A resumed leader only repeats its claim, and must be able to serve while the cluster store is unavailable.
-        store = self.store if is_new or self.store.ownership.is_shut else self.store.unchecked
+        # An archiver that may not write sends only one PUT, which repeats its *claim*, the empty object that announces
+        # its epoch. The gate's check uses the cluster store, and such a leader must be able to serve while that store is
+        # unavailable. It therefore bypasses the gate, unless the gate is known to be shut.
+        store = self.store if is_first_writer or self.store.ownership.is_shut else self.store.unchecked
         archiver = self._archivers[key] = Archiver(
             partition,
             keys,
@@ -438,10 +486,10 @@ class Tiering:
             clock=self._clock,
             loop=self._loop,
             rng=self._rng,
-            may_write=is_new,
+            may_write=is_first_writer,
             max_uploads=UPLOADS_PER_PARTITION,
             # The controller replaces an earlier incarnation's epoch without a request.
-            wants_epoch=is_own and not is_new,
+            wants_epoch=is_own_epoch and not is_first_writer,
             distrusts_epochs=distrusts_epochs,
             ownership=self.store.ownership,
             protects_compacted=lambda: self._protects_compacted,
@@ -454,12 +502,12 @@ class Tiering:
         archiver.begin()
         self.on_archiver(archiver)
 
-    def _retire(self, key: PartitionId, archiver: Archiver) -> None:
+    def _remove_archiver(self, key: PartitionId, archiver: Archiver) -> None:
         del self._archivers[key]
         self.failures += archiver.failures
-        self._close(archiver)
+        self._close_in_background(archiver)
 
-    def _close(self, archiver: Archiver) -> None:
+    def _close_in_background(self, archiver: Archiver) -> None:
         task = self._loop.create_task(archiver.close())
         self._closing[task] = None
         task.add_done_callback(self._closing.pop)
@@ -467,7 +515,7 @@ class Tiering:
     async def close(self) -> None:
         """Stop all archivers and close the bucket. Requests that were already sent may still land."""
         for archiver in self._archivers.values():
-            self._close(archiver)
+            self._close_in_background(archiver)
         self._archivers.clear()
         searches = [search.task for search in self._searches.values()]
         for task in searches:
@@ -524,6 +572,7 @@ class Tiering:
         self._full_until = self._clock.monotonic() + FULL_VOLUME_S
 
     def _poll_or_restart(self, key: PartitionId, archiver: Archiver) -> None:
+        """Poll an archiver, or replace it if an unexpected error has stopped it. An error affects no other partition."""
         try:
             if not archiver.has_died:
                 self._poll(key, archiver)
@@ -536,6 +585,7 @@ class Tiering:
             logger.exception("%r: tiering failed and will be restarted", archiver.partition)
 
     def _forget_purged_topics(self) -> None:
+        """Drop the cached objects and the remembered epochs of the topics that were purged since the last call."""
         purged = self._purged_ids()
         if purged != self._forgotten_ids:
             self.reader.segments.forget_topics(purged - self._forgotten_ids)
@@ -549,11 +599,12 @@ class Tiering:
     def _restart(self, key: PartitionId, archiver: Archiver) -> None:
         """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""
         self._restart_at[key] = self._clock.monotonic() + RESTART_AFTER_S
-        self._retire(key, archiver)
+        self._remove_archiver(key, archiver)
         if archiver.partition.leadership is not None:
-            self._begin(key, archiver.partition)
+            self._start_archiver(key, archiver.partition)
 
     def _poll(self, key: PartitionId, archiver: Archiver) -> None:
+        """Start the seal, uploads, retention and scrub that are due for one partition. Raises KafkaError."""
         partition = archiver.partition
         log = partition.log
         if log.failed or not partition.is_leader:
@@ -581,21 +632,27 @@ class Tiering:
         if archiver.tier.is_seal_requested or archiver.waits_for_active_segment:
             return True
         log = archiver.partition.log
-        offset = _first_unprotected(archiver)
+        offset = _first_offset_to_upload(archiver)
         # After a leader change, the uploaded data may end within the active segment.
         if not log.active.base_offset < offset < log.end_offset:
             offset = log.active.base_offset
-        return self._age_ms(log, offset) > self._deadline_ms(log)
+        return self._age_ms(log, offset) > self._upload_deadline_ms(log)
 
-    def _deadline_ms(self, log: Log) -> int:
+    def _upload_deadline_ms(self, log: Log) -> int:
+        """Return the age at which a record must be sealed, so that its upload can begin."""
         return min(self._config.tiering_max_unuploaded_age_ms, log.config.roll_ms)
 
     def _age_ms(self, log: Log, offset: int) -> int:
         """Return the age of a record. A record of unknown age has already reached the deadline."""
-        return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._deadline_ms(log))
+        return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._upload_deadline_ms(log))
 
     def _apply_retention(self, archiver: Archiver) -> None:
-        """Request the log start that the total retention requires. Raises KafkaError."""
+        """Request the log start offset that `retention.ms` and `retention.bytes` require. Raises KafkaError.
+
+        This deletes nothing directly. The archiver writes the new offset into its next manifest, and deletes records only
+        afterwards. The oldest records are in the bucket, so they are examined first. The local log follows only when all
+        of them have expired.
+        """
         state, partition = archiver.state, archiver.partition
         manifest, remote = state.draft, archiver.remote
         if state.phase is not ArchiverPhase.READY or manifest is None or not state.may_write:
@@ -624,27 +681,32 @@ class Tiering:
         """Apply retention to the objects of the manifest, and return the resulting log start. Raises KafkaError."""
         partition = archiver.partition
         config = partition.log.config
-        cutoff_ms = _cutoff_ms(partition.log, now_ms)
+        cutoff_ms = _retention_cutoff_ms(partition.log, now_ms)
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
         pending_bytes = bytes_from(partition.log, manifest.end_offset)
         if remote.times.needs_reading(remote.manifest, cutoff_ms):
             archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
         plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
-        # The protocol would cut a request down to a new leader's high watermark, and its repetition would be ignored.
+        # A new leader's high watermark may still be low. The archiver would cut a higher request down to that watermark,
+        # and then ignore the same request as a repetition. Request only what it can grant now.
         log_start = min(plan.log_start, partition.high_watermark)
         if log_start > manifest.log_start:
             archiver.tier.request_log_start(log_start)
         if plan.needs_page is not None:
+            # The new log start lies within a page of older manifest entries, which the archiver must load first.
             archiver.handle(PageNeeded())
         return log_start
 
     def _expire_local_records(
         self, archiver: Archiver, manifest: Manifest, now_ms: int, *, may_seal: bool
     ) -> None:
-        """Apply retention to the segments of the local log. Raises KafkaError."""
+        """Apply retention to the segments of the local log. Raises KafkaError.
+
+        With `may_seal`, an active segment whose records have expired is also sealed, so that it can be deleted.
+        """
         log = archiver.partition.log
         try:
-            read_hidden_times(log, log.segments, _cutoff_ms(log, now_ms), self._clock.now_ms())
+            read_hidden_times(log, log.segments, _retention_cutoff_ms(log, now_ms), self._clock.now_ms())
             log_start = expired_below(log, archiver.partition.high_watermark, now_ms)
         except OSError as error:
             raise KafkaError(
@@ -670,9 +732,11 @@ class Tiering:
         return can_offload or not is_volume_full
 
     def _retention_time_ms(self, retention_ms: int) -> int:
-        """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread.
+        """Return the time that retention treats as the present.
 
-        A suspension does not use up that time, because no consumer can read during it.
+        The records of a restored cluster may already be older than `retention_ms`. To give consumers time to read them,
+        the result is 0 for a while after a restore, so that no record looks old. A suspension of the cluster does not use
+        up that time, because no consumer can read during it.
         """
         now_ms = self._clock.now_ms()
         now_ms -= self._suspension().retention_delay_ms(now_ms, retention_ms)
@@ -708,7 +772,7 @@ class Tiering:
         problem = state.problem or archiver.problem
         if state.phase is ArchiverPhase.STUCK:
             return _stuck_stats(archiver, partition, problem)
-        age_ms = self._age_ms(log, _first_unprotected(archiver))
+        age_ms = self._age_ms(log, _first_offset_to_upload(archiver))
         if manifest is None:
             return TierStats(
                 state.phase.value,

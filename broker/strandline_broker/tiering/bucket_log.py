@@ -1,11 +1,22 @@
-"""Implements `RemoteLog` and `TierBootstrap` on a partition's objects in the bucket.
+"""Reads a partition's records from the bucket, for the fetches and offset lookups that the local log cannot serve.
 
-A read finds the object in the manifest, an approximate position in the object's offset index, and the exact position by
-scanning batch headers. A read that continues an earlier one needs no index. `strandline_tiered.reading.remote_reader`
-fetches, verifies and caches chunks and tails. `page_cache.BucketCache` caches manifest pages.
+Each broker has one `BucketReader`, which owns the caches. It creates a `BucketLog` for each tiered partition that the
+broker leads. The replica code uses the two through the interfaces `TierBootstrap` and `RemoteLog`.
 
-Each broker has one `BucketReader`, which creates a `BucketLog` for each partition that it leads. Store errors become
-RemoteUnavailable, and decoding or checksum errors become RemoteCorrupt.
+A partition's *manifest* lists its uploaded records as a sequence of *parts*. A part is either an *entry*, which is a
+range of offsets in one segment object, or a *page*, which is a separate object that holds many older entries. A segment
+object has the segment's batches, followed by a *tail* with its indexes and producer state. A *position* is a byte offset
+within a segment object.
+
+Reading an offset takes three steps:
+
+1. Find the entry in the manifest, and load its page if it has one.
+2. Look up a nearby position in the object's offset index. A read that continues an earlier one skips this step.
+3. Scan the batch headers from that position to the batch that holds the offset.
+
+`strandline_tiered.reading.remote_reader` fetches, verifies and caches the bytes of segment objects, and
+`page_cache.BucketCache` caches pages. Callers see only subclasses of RemoteError, as `BucketLog._translate_errors`
+describes.
 """
 
 from __future__ import annotations
@@ -58,14 +69,14 @@ T = TypeVar("T")
 
 MIN_MEMORY_BYTES = 24 << 20
 """The minimum memory that a reader needs."""
-_PAGE_SHARE = 16
-"""Manifest pages get one part in this many of the memory."""
+_PAGE_MEMORY_DIVISOR = 16
+"""The cache of manifest pages gets the reader's memory divided by this number."""
 _DECODED_PAGE_FACTOR = 8
 """A decoded page is charged to the cache at this multiple of its stored size."""
 _SCANNED_BYTES = 256 << 10
 """Number of bytes per read during a timestamp search."""
 _MIN_READ_BYTES = 8 << 10
-"""The wanted batch may start about one index interval after the indexed position."""
+"""The smallest read from an object. The wanted batch may start about one index interval after the indexed position."""
 
 
 class BucketReader:
@@ -74,7 +85,7 @@ class BucketReader:
     def __init__(self, store: ObjectStore, memory_bytes: int, disk: DiskCache | None = None) -> None:
         self._store = store
         self._disk = disk
-        page_bytes = memory_bytes // _PAGE_SHARE
+        page_bytes = memory_bytes // _PAGE_MEMORY_DIVISOR
         self.segments = RemoteReader(store, ReaderConfig(memory_bytes - page_bytes), disk=disk)
         self._pages: BucketCache[tuple[Entry, ...]] = BucketCache(page_bytes)
         # Maps the object and offset at which a recent read ended to the position of the next batch.
@@ -96,7 +107,11 @@ class BucketReader:
         return BucketLog(self, keys, manifest)
 
     def note_read_end(self, segment: SegmentRef, offset: int, position: int) -> None:
-        """Remember that the records from `offset` on begin at `position`."""
+        """Remember that the records from `offset` on begin at `position`.
+
+        A consumer's next fetch usually starts at exactly that offset, and then needs no index lookup. Only the most
+        recent `MAX_SCANS` positions are kept.
+        """
         self._read_ends[segment, offset] = position
         if len(self._read_ends) > MAX_SCANS:
             self._read_ends.popitem(last=False)
@@ -189,7 +204,7 @@ class BucketLog:
 
         async def read() -> memoryview:
             self._check_lost(offset)
-            with self._errors(offset):
+            with self._translate_errors(offset):
                 return await self._read(await self._entry(offset), offset, max_bytes)
 
         return await self._retry_on_new_manifest(read)
@@ -199,8 +214,10 @@ class BucketLog:
         return any(loss.start_offset <= offset < loss.end_offset for loss in self.losses)
 
     def _check_lost(self, offset: int) -> None:
+        """Raise RemoteLost if `offset` is in an object that is missing and that no replica can replace."""
         for loss in self.losses:
-            # The intact blocks of a damaged object stay readable.
+            # A loss with a `problem` is an object that exists but is damaged. Its intact blocks stay readable, so the
+            # read is attempted.
             if loss.start_offset <= offset < loss.end_offset and not loss.problem:
                 is_first = offset < self._readable_from
                 raise RemoteLost(
@@ -210,6 +227,7 @@ class BucketLog:
 
     @property
     def _readable_from(self) -> int:
+        """The log start offset, or the end of the lost records if the log begins with some."""
         return readable_from(self.losses, self.manifest.log_start)
 
     async def _retry_on_new_manifest(self, lookup: Callable[[], Awaitable[T]]) -> T:
@@ -224,7 +242,7 @@ class BucketLog:
 
     async def _read(self, entry: Entry, offset: int, max_bytes: int) -> memoryview:
         """Return complete batches of one object, starting with the batch that holds `offset`."""
-        segment, reader = self._ref(entry), self._reader.segments
+        segment, reader = self._segment_ref(entry), self._reader.segments
         next_segment = await self._next_segment(entry)
         position = self._reader.take_read_end(segment, offset)
         if position is None:
@@ -234,17 +252,19 @@ class BucketLog:
         wanted = reader.preferred_bytes(segment, position, max(max_bytes, _MIN_READ_BYTES))
         while position < segment.log_bytes:
             data = memoryview(await reader.read(segment, position, wanted))
-            cut = _cut(segment.key, position, data, offset, max_bytes)
-            if cut.end > cut.start:
-                self._reader.note_read_end(segment, cut.next_offset, position + cut.end)
-                reader.advance(segment, position + cut.start, position + cut.end, next_segment)
-                return data[cut.start : cut.end]
-            # The data holds no complete batch at or after `offset`, so read on. Each round either advances or reads
-            # more bytes than the round before.
-            position += cut.start
-            if position + cut.needed_bytes > segment.log_bytes:
+            batch_range = _find_complete_batches(segment.key, position, data, offset, max_bytes)
+            if batch_range.end > batch_range.start:
+                self._reader.note_read_end(segment, batch_range.next_offset, position + batch_range.end)
+                reader.advance(
+                    segment, position + batch_range.start, position + batch_range.end, next_segment
+                )
+                return data[batch_range.start : batch_range.end]
+            # The data holds no complete batch at or after `offset`, so read more. The loop ends, because each iteration
+            # either advances the position or reads more bytes than the one before.
+            position += batch_range.start
+            if position + batch_range.needed_bytes > segment.log_bytes:
                 break
-            wanted = max(cut.needed_bytes, max_bytes, _MIN_READ_BYTES)
+            wanted = max(batch_range.needed_bytes, max_bytes, _MIN_READ_BYTES)
             await asyncio.sleep(0)  # a cached read does not yield
         raise RemoteCorrupt(f"{segment.key} has no batch that holds offset {offset}")
 
@@ -253,18 +273,18 @@ class BucketLog:
         part = self.manifest.first_from(entry.end_offset)
         if isinstance(part, PageRef) and part.start_offset < entry.end_offset:
             part = find_in(await self._reader.page(part.key(self._keys), part), entry.end_offset)
-        return self._ref(part) if isinstance(part, Entry) else None
+        return self._segment_ref(part) if isinstance(part, Entry) else None
 
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         """See `RemoteLog.aborted_transactions`."""
         return await self._retry_on_new_manifest(lambda: self._aborted_transactions(offset))
 
     async def _aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
-        with self._errors(offset):
+        with self._translate_errors(offset):
             entry = await self._entry(offset)
             if not entry.has_aborted_transactions:
                 return []
-            tail = await self._reader.segments.summary(self._ref(entry))
+            tail = await self._reader.segments.summary(self._segment_ref(entry))
             try:
                 aborted = decode_aborted(tail.aborted_transactions)
             except DecodeError as error:
@@ -274,15 +294,16 @@ class BucketLog:
     async def end_of_object(self, offset: int) -> int:
         """Return the end of the entry that holds `offset`, or of its page if that is unreadable. Raises RemoteError."""
         part = self.manifest.find(offset)
-        with contextlib.suppress(RemoteCorrupt), self._errors(offset):
+        with contextlib.suppress(RemoteCorrupt), self._translate_errors(offset):
             part = await self._entry(offset)
         assert part is not None, "`_entry` raises NotRemote otherwise"
         return part.end_offset
 
-    def _ref(self, entry: Entry) -> SegmentRef:
+    def _segment_ref(self, entry: Entry) -> SegmentRef:
         return SegmentRef(entry.key(self._keys), entry.object_bytes, entry.log_bytes)
 
     async def _entry(self, offset: int) -> Entry:
+        """Return the entry that holds `offset`, loading its page if necessary. Raises NotRemote if there is none."""
         part = self.manifest.find(offset)
         if isinstance(part, PageRef):
             part = find_in(await self._reader.page(part.key(self._keys), part), offset)
@@ -291,8 +312,17 @@ class BucketLog:
         return part
 
     @contextlib.contextmanager
-    def _errors(self, offset: int) -> Iterator[None]:
-        """Translate errors from reading the object that holds `offset` into RemoteError."""
+    def _translate_errors(self, offset: int) -> Iterator[None]:
+        """Translate errors from reading the object that holds `offset` into RemoteError, and report damage for repair.
+
+        | failure                                                | error             | callback     |
+        |--------------------------------------------------------|-------------------|--------------|
+        | the object is missing, and retention has passed it     | NotRemote         |              |
+        | the object is missing, and the manifest still needs it | RemoteGone        | `on_gone`    |
+        | the object is damaged, and a repair may be possible    | RemoteGone        | `on_corrupt` |
+        | the object is damaged, and no repair is possible       | RemoteCorrupt     |              |
+        | the request failed                                     | RemoteUnavailable |              |
+        """
         try:
             yield
         except NoSuchObject as error:
@@ -329,7 +359,7 @@ class BucketLog:
             for entry in await self.entries_of(part):
                 if entry.end_offset <= floor or entry.max_timestamp < timestamp:
                     continue
-                record = await self._first_at(entry, timestamp, floor)
+                record = await self._first_record_since(entry, timestamp, floor)
                 if record is not None:
                     return record if record.offset < end else None
             floor = part.end_offset
@@ -351,33 +381,33 @@ class BucketLog:
                 may_be_better = _beats(entry.max_timestamp, entry.start_offset, best)
                 if not may_be_better or not _overlaps(entry, floor, end):
                     continue
-                latest = await self._latest(entry, floor, end)
+                latest = await self._latest_record_in(entry, floor, end)
                 if latest is not None and _beats(latest.timestamp, latest.offset, best):
                     best = latest
         return best
 
     async def batches_of(self, entry: Entry) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
         """Yield the batches of an entry with their headers. Raises RemoteError."""
-        with self._errors(entry.end_offset - 1):
+        with self._translate_errors(entry.end_offset - 1):
             async for batch in self._batches(entry, entry.start_position):
                 yield batch
 
     async def modified_ms(self, part: Entry | PageRef) -> int | None:
         """Return when an object or page was written, or None if the store does not report it. Raises RemoteError."""
-        with self._errors(part.end_offset - 1):
+        with self._translate_errors(part.end_offset - 1):
             return await self._reader.modified_ms(part.key(self._keys))
 
     async def entries_of(self, part: Entry | PageRef) -> tuple[Entry, ...]:
         """Return the entries of a page, or the entry itself. Raises RemoteError."""
         if isinstance(part, Entry):
             return (part,)
-        with self._errors(part.end_offset - 1):
+        with self._translate_errors(part.end_offset - 1):
             return await self._reader.page(part.key(self._keys), part)
 
-    async def _first_at(self, entry: Entry, timestamp: int, floor: int) -> OffsetAt | None:
+    async def _first_record_since(self, entry: Entry, timestamp: int, floor: int) -> OffsetAt | None:
         """Return the entry's first record at or after offset `floor` whose timestamp is at least `timestamp`."""
         floor = max(floor, entry.start_offset)
-        with self._errors(entry.end_offset - 1):
+        with self._translate_errors(entry.end_offset - 1):
             older_until = await self._older_until(entry, timestamp)
             position = await self._position_of(entry, max(floor, older_until))
             async for header, batch in self._batches(entry, position):
@@ -391,7 +421,7 @@ class BucketLog:
 
     async def _position_of(self, entry: Entry, offset: int) -> int:
         """Return the position of a batch at or before the one that holds `offset`. A wrong index entry is ignored."""
-        segment, reader = self._ref(entry), self._reader.segments
+        segment, reader = self._segment_ref(entry), self._reader.segments
         tail = await reader.tail(segment)
         index_entry = tail.offset_entry(offset)
         if index_entry is None:
@@ -402,7 +432,7 @@ class BucketLog:
 
     async def _older_until(self, entry: Entry, timestamp: int) -> int:
         """Return an offset below which all records are older than `timestamp`. A wrong index entry is ignored."""
-        tail = await self._reader.segments.tail(self._ref(entry))
+        tail = await self._reader.segments.tail(self._segment_ref(entry))
         index_entry = tail.time_entry(timestamp)
         if index_entry is None:
             return 0
@@ -417,11 +447,11 @@ class BucketLog:
                     return indexed_offset if is_correct else 0
         return 0
 
-    async def _latest(self, entry: Entry, floor: int, end: int) -> OffsetAt | None:
+    async def _latest_record_in(self, entry: Entry, floor: int, end: int) -> OffsetAt | None:
         """Return the entry's first record with the highest timestamp in [floor, end)."""
         floor = max(floor, entry.start_offset)
         best: OffsetAt | None = None
-        with self._errors(entry.end_offset - 1):
+        with self._translate_errors(entry.end_offset - 1):
             position = await self._position_of(entry, floor)
             async for header, batch in self._batches(entry, position):
                 if header.base_offset >= end:
@@ -441,14 +471,14 @@ class BucketLog:
 
     async def _batches(self, entry: Entry, position: int) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
         """Yield the batches of an object from a position on."""
-        segment = self._ref(entry)
+        segment = self._segment_ref(entry)
         wanted_bytes = _SCANNED_BYTES
         while position < entry.log_bytes:
             data = memoryview(await self._reader.segments.read(segment, position, wanted_bytes))
             # `at` is the start of the next batch in `data`. That batch needs its header, and then its full size.
             at, needed_bytes = 0, HEADER_SIZE
             while at + HEADER_SIZE <= len(data):
-                header = _header(segment.key, position + at, data, at)
+                header = _checked_header(segment.key, position + at, data, at)
                 if at + header.size > len(data):
                     needed_bytes = header.size
                     break
@@ -487,14 +517,14 @@ def _is_indexed_batch(data: bytes | memoryview, last_offset: int) -> bool:
     return header.magic == MAGIC and header.last_offset == last_offset
 
 
-def _header(key: str, position: int, data: memoryview, at: int) -> BatchHeader:
+def _checked_header(key: str, position: int, data: memoryview, at: int) -> BatchHeader:
     header = read_header(data, at)
     if header.magic != MAGIC or header.size < HEADER_SIZE or header.last_offset_delta < 0:
         raise RemoteCorrupt(f"{key}: there is no batch at {position}")
     return header
 
 
-class _Cut(NamedTuple):
+class _BatchRange(NamedTuple):
     """A range of complete batches in a buffer. It is empty if the first wanted batch is incomplete."""
 
     start: int
@@ -505,7 +535,9 @@ class _Cut(NamedTuple):
     """For an empty range, the number of bytes from `start` on that are known to be required."""
 
 
-def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int) -> _Cut:
+def _find_complete_batches(
+    key: str, position: int, data: memoryview, offset: int, max_bytes: int
+) -> _BatchRange:
     """Find the complete batches in `data`, starting with the one that holds `offset`.
 
     The first batch may exceed `max_bytes`. `key` and `position` locate `data` in the bucket, for error messages.
@@ -514,26 +546,27 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
     start = end = -1  # until the first wanted batch is reached
     at = 0
     while at + HEADER_SIZE <= len(data):
-        header = _header(key, position + at, data, at)
+        header = _checked_header(key, position + at, data, at)
         after = at + header.size
         if header.last_offset >= offset:
             if start < 0:
                 start = end = at
             if after > len(data):
-                return _Cut(start, end, next_offset, header.size)  # this batch is incomplete
+                return _BatchRange(start, end, next_offset, header.size)  # this batch is incomplete
             if after - start > max_bytes and end > start:
                 break
             end, next_offset = after, header.next_offset
         elif after > len(data):
             # Skip a large batch that precedes the requested one.
-            return _Cut(after, after, offset, HEADER_SIZE)
+            return _BatchRange(after, after, offset, HEADER_SIZE)
         at = after
     if start < 0:
-        return _Cut(at, at, offset, HEADER_SIZE)  # all batches in `data` precede `offset`
-    return _Cut(start, end, next_offset, 0)
+        return _BatchRange(at, at, offset, HEADER_SIZE)  # all batches in `data` precede `offset`
+    return _BatchRange(start, end, next_offset, 0)
 
 
 def _identity(batch: memoryview) -> memoryview:
+    """Return `batch`. The record searches take a function that loads a batch, but here the batch is already in memory."""
     return batch
 
 

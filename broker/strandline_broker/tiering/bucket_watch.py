@@ -1,5 +1,13 @@
 """Reports the health of the bucket, the upload lag and the disk pressure in the broker's Lease.
 
+A failing bucket does not fail producers at first, so without a report it could go unnoticed until a volume is full. Each
+broker therefore publishes a `StorageReport` in its Kubernetes Lease. `BucketWatch` gathers the observations and publishes
+them, and `BucketFindings` turns them into the report. They distinguish three conditions:
+
+- An *outage*: the bucket has stopped responding, and a test request, the *ping*, has failed too.
+- A *failing operation*: the bucket responds, but one kind of request keeps failing, such as deletions.
+- *Late uploads*: a record has been *unprotected*, which means absent from the bucket, for too long.
+
 The watch polls existing counters every few seconds, and updates the Lease only when the `StorageReport` changes. The
 controller combines the reports of all brokers into conditions of the Cluster (design 7.4).
 
@@ -36,6 +44,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 5.0
 MIN_POLL_INTERVAL_S: Final = 0.5
+"""A request that the bucket rejects brings the next poll forward, but polls stay at least this far apart."""
 QUIET_S: Final = 30.0
 """Time without a response before the bucket is pinged. An idle broker or a burst of 503 errors is not an outage."""
 PING_TIMEOUT_S: Final = 10.0
@@ -43,13 +52,14 @@ LATE_FACTOR: Final = 2
 MIN_LATE_MARGIN_MS: Final = 60_000
 """An upload is late at twice the age at which segments are rolled, or a minute after that age if that is later."""
 RECOVERY_FRACTION: Final = 0.75
-"""Fraction of the late threshold below which uploads count as up to date again."""
+"""Late uploads count as up to date again below this fraction of the threshold, so that the report does not flap."""
 FAILING_AFTER_S: Final = 20.0
 """How long one operation must keep failing before it is reported. A rejection is reported at once."""
 FAILING_UNTIL_S: Final = 120.0
 """An operation that was not retried for this long is no longer needed, and no longer reported."""
 _ANNOUNCE_TIMEOUT_S: Final = 10.0
 _MISSING_KEY: Final = f"{PROBE_PREFIX}/nothing"
+"""The key that a ping requests. No such object exists, so a healthy bucket responds with "not found"."""
 _UNAVAILABLE: Final = "Unavailable"
 
 
@@ -100,19 +110,23 @@ class BucketFindings:
     def record_failure(self, reason: str, message: str) -> None:
         """Record a failed ping with its one-word reason and its message."""
         if not self._unavailable_since:
-            self._unavailable_since = _time(self._responded_at_ms)
+            self._unavailable_since = _format_time(self._responded_at_ms)
             # Keep the first message. Messages vary between attempts, and each change would update the Lease.
             self._failure = reason, message[:MAX_MESSAGE]
 
     def record_unprotected_age(self, age_ms: int, now_ms: int) -> None:
         """Record the age of the oldest record that this broker has yet to upload, or 0 if there is none."""
         if not self._unprotected_since and age_ms > self._late_after_ms:
-            self._unprotected_since = _time(now_ms - age_ms)
+            self._unprotected_since = _format_time(now_ms - age_ms)
         elif age_ms <= RECOVERY_FRACTION * self._late_after_ms:
             self._unprotected_since = ""
 
     def report(self, capabilities: Capabilities | None, producers: str) -> StorageReport:
-        """Return the report for the Lease. `capabilities` is None before the first probe."""
+        """Return the report for the Lease. An outage takes precedence over the result of the startup probe.
+
+        `capabilities` is that result, or None before the first probe. `producers` is the level of disk pressure, which
+        tells how far the broker restricts its producers.
+        """
         if self._unavailable_since:
             reason, message = self._failure
         elif capabilities is None:
@@ -197,10 +211,11 @@ class BucketWatch:
         report = replace(report, failing=failing, filled_by=self._filled_by())
         former = self._lease_keeper.lease.storage
         if report != former:
-            self._log(former, report)
+            self._log_changes(former, report)
             await self._announce(report)
 
     async def _ping(self) -> None:
+        """Request a nonexistent object, and record whether the bucket responded."""
         clock, tiering = self._clock, self._tiering
         try:
             async with asyncio.timeout(PING_TIMEOUT_S):
@@ -256,11 +271,13 @@ class BucketWatch:
             return f"the bucket denies {operation} requests: {error}"
         is_lasting = history.last_failed_at >= history.first_failed_at + FAILING_AFTER_S
         has_responded_since = self.findings.responded_at > history.first_failed_at
+        # If no other request has had a response either, the cause is an outage, which is reported separately.
         if is_lasting and has_responded_since:
             return f"the bucket keeps failing {operation} requests: {error}"
         return ""
 
     async def _check_partitions(self) -> None:
+        """Record the number of stuck archivers, and the age of the oldest record that awaits its upload."""
         oldest_ms = stuck = 0
         async for archivers in in_groups(self._tiering):
             for archiver in archivers:
@@ -274,7 +291,7 @@ class BucketWatch:
         self.findings.stuck = stuck
         self.findings.record_unprotected_age(oldest_ms, self._clock.now_ms())
 
-    def _log(self, former: StorageReport, report: StorageReport) -> None:
+    def _log_changes(self, former: StorageReport, report: StorageReport) -> None:
         if report.unreachable_since and not former.unreachable_since:
             logger.error("no response from the bucket since %s: %s", report.unreachable_since, report.message)
         elif former.unreachable_since and not report.unreachable_since:
@@ -296,6 +313,6 @@ class BucketWatch:
             pass  # this process is about to exit
 
 
-def _time(ms: int) -> str:
+def _format_time(ms: int) -> str:
     """Format wall-clock milliseconds as RFC 3339 with whole seconds."""
     return f"{micro_time(ms).partition('.')[0]}Z"

@@ -1,12 +1,22 @@
-"""Writes the cluster record, from which a restore learns the cluster's name and its access state (design 7.7).
+"""Keeps the cluster record in the bucket current, so that a restore can rebuild more than topics (design 7.7).
 
-The leader of partition 0 of `__consumer_offsets` writes it, so the order of (epoch, sequence) keeps a late write from
-becoming the newest record. The leader first loads the newest record, because the lineage exists only in the bucket. It
-writes at the start of its epoch, on every change, and at `REFRESH_INTERVAL_MS`.
+The *cluster record* holds the cluster's name, its *lineage* (the clusters from which it was restored), the last flush,
+and the *access state*: the ACLs, quotas, users and settings that Kafka clients have created. These otherwise exist only
+in Kubernetes objects, which a disaster may take with it.
+
+Every broker runs a `ClusterRecorder`, but only the leader of partition 0 of `__consumer_offsets` acts as the *writer*.
+Each version of the record is a new object, whose name has an epoch derived from that partition's leader epoch, and a
+sequence number. A restore reads the highest name, so a delayed write of a former leader cannot become the newest record.
+A new writer proceeds as follows:
+
+1. It loads the newest record, because the lineage exists only in the bucket.
+2. It writes a record at once, and again after every change.
+3. It *refreshes* an unchanged record by writing it again every `REFRESH_INTERVAL_MS`.
+4. After each write, it deletes older records.
 
 Deleting a namespace removes AccessRules, Topics and Secrets while brokers still run. The record must survive exactly that
-event, so an object that has vanished stays in the record for `ABSENCE_S`, and for as long as the Cluster is being deleted.
-A revocation by a Kafka client changes an object instead of deleting it, and is recorded immediately.
+event, so an object that has vanished stays in the record for `ABSENCE_S`, and for as long as the Cluster is being
+deleted. A revocation by a Kafka client changes an object instead of deleting it, and is recorded immediately.
 """
 
 from __future__ import annotations
@@ -86,7 +96,9 @@ TOPICS_INTERVAL_S = 10.0
 BLOCKED_FLUSH_INTERVAL_S = 3.0
 """Interval at which the problems of an unfinished flush are recorded."""
 COLLECT_RETRY_S = 30.0
+"""The pause before a failed deletion of older records is repeated."""
 REPORT_AFTER_FAILURES = 5
+"""After this many failed writes in a row, the failure is reported as a problem of the broker and not only logged."""
 _PROBLEM_KEY = "cluster record"
 _CREDENTIALS = "/credentials"
 """Stands for the Secret of the credentials among the names of AccessRules objects, which contain no slash."""
@@ -120,7 +132,10 @@ class ClusterRecorder:
         self._incarnation = incarnation
         self._clock = clock
         self._backoff = Backoff(rng, first_s=1.0, cap_s=60.0)
+        # Wakes `run`. `_on_change` and `verify` set it. `run` clears it before each attempt, so that a change during a
+        # write causes another attempt.
         self._changed = asyncio.Event()
+        # A flush calls `record` too, possibly while `run` is writing.
         self._write_lock = asyncio.Lock()
         self._sequence = itertools.count(1)
         # The epoch for which `stored` was loaded, and when the record must be written even if it is unchanged.
@@ -128,7 +143,8 @@ class ClusterRecorder:
         self._refresh_at = 0.0
         # The name of the last record that this broker stored, and when to retry the deletion of the older ones.
         self._name: RecordName | None = None
-        self._collect_at: float | None = None
+        self._retry_deletion_at: float | None = None
+        # See `last_change`.
         self._last_change: RecordName | None = None
         # Why the stored record must be replaced, if it is unusable.
         self._damage = ""
@@ -168,19 +184,19 @@ class ClusterRecorder:
                 failures_in_a_row = 0
                 self._problems.clear(Kind.UPLOADS_FAILING, key=_PROBLEM_KEY)
                 self._backoff.reset()
-                await wait_for_event(self._changed, self._idle_s())
+                await wait_for_event(self._changed, self._seconds_until_due())
                 await asyncio.sleep(SETTLE_S)
         finally:
             stop_listening()
 
-    def _idle_s(self) -> float | None:
+    def _seconds_until_due(self) -> float | None:
         """Return the time until the next work that no change of the view announces, or None if there is no such work."""
         if self.epoch is None:
             return None
         due_times = [self._refresh_at]
         due_times.extend(since + ABSENCE_S for since in self._absent_since.values())
-        if self._collect_at is not None:
-            due_times.append(self._collect_at)
+        if self._retry_deletion_at is not None:
+            due_times.append(self._retry_deletion_at)
         if self._topics_due_at is not None:
             due_times.append(self._topics_due_at)
         if flush_of(self._view.state).phase in _UNFINISHED:
@@ -188,6 +204,11 @@ class ClusterRecorder:
         return max(min(due_times) - self._clock.monotonic(), SETTLE_S)
 
     def _on_change(self, change: Change) -> None:
+        """Wake `run` if a change of the cluster's objects may affect the record or its writer.
+
+        Leases and PartitionSets change all the time, and the record holds neither. Only a new PartitionSet and a change
+        of `__consumer_offsets` matter.
+        """
         if change.kind != PARTITION_SET:
             if change.kind != LEASE and change.substantial:
                 self._changed.set()
@@ -211,7 +232,10 @@ class ClusterRecorder:
 
     @property
     def last_change(self) -> RecordName | None:
-        """The last stored record that was more than a refresh, or None if another broker is responsible."""
+        """The name of the last stored record that was more than a refresh, or None if this broker has none as the writer.
+
+        The broker's inventory lists this name. It ignores refreshes, so that an idle cluster writes no inventories.
+        """
         return self._last_change if self.epoch is not None else None
 
     async def record(self) -> bool:
@@ -231,8 +255,8 @@ class ClusterRecorder:
             is_refresh_due = self._clock.monotonic() >= self._refresh_at
             if is_refresh_due or not _is_unchanged(wanted, self.stored):
                 await self._write(wanted, epoch)
-            elif self._collect_at is not None and self._clock.monotonic() >= self._collect_at:
-                await self._collect()
+            elif self._retry_deletion_at is not None and self._clock.monotonic() >= self._retry_deletion_at:
+                await self._delete_older_records()
             return True
 
     async def _begin_epoch(self, epoch: int) -> None:
@@ -245,7 +269,8 @@ class ClusterRecorder:
         self._without_password = _users_without_password(self.stored)
 
     async def _write(self, record: ClusterRecord, epoch: int) -> None:
-        # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
+        # A write that fails may still reach the bucket. If the change is then undone, `stored` looks current although the
+        # bucket has the change. Keeping the refresh due until the write has succeeded forces another write in that case.
         self._refresh_at = 0.0
         name = RecordName(epoch, next(self._sequence))
         await put_verified(self._bucket, name.key(self._cluster_id), (encode_record(record),))
@@ -254,22 +279,23 @@ class ClusterRecorder:
         self.stored = record
         self._name = name
         self._note_repair()
-        await self._collect()
+        await self._delete_older_records()
         self._refresh_at = self._clock.monotonic() + REFRESH_INTERVAL_MS / 1000
 
-    async def _collect(self) -> None:
+    async def _delete_older_records(self) -> None:
         """Delete the older records. A failure is retried later, and does not affect the record that is stored."""
         assert self._name is not None
         try:
             await collect_records(self._bucket, self._cluster_id, self._name, self._note_outranked)
         except ObjectStoreError as error:
             self.failures += 1
-            self._collect_at = self._clock.monotonic() + COLLECT_RETRY_S
+            self._retry_deletion_at = self._clock.monotonic() + COLLECT_RETRY_S
             logger.warning("cannot delete older cluster records, retrying: %s", error)
         else:
-            self._collect_at = None
+            self._retry_deletion_at = None
 
     def _note_outranked(self, epoch: int) -> None:
+        """Request a higher leader epoch, because a restore would prefer the bucket's record of `epoch` to this broker's."""
         topic = self._view.topic_by_name(CONSUMER_OFFSETS)
         if topic is not None and self._name is not None:
             # A record's epoch is one above its writer's leader epoch.
@@ -295,6 +321,7 @@ class ClusterRecorder:
         self._damage = ""
 
     async def _load(self) -> ClusterRecord | None:
+        """Return the newest record, or None if it is absent or damaged. Raises UnsupportedVersion for a newer format."""
         try:
             return await load_newest_record(self._bucket, self._cluster_id)
         except UnsupportedVersion:
@@ -306,7 +333,7 @@ class ClusterRecorder:
     async def _build_record(self, cluster: Cluster) -> ClusterRecord:
         """Return the record to store. The lineage and the last completed flush carry over from the last one."""
         assigned = await self._read_duties()
-        contents = await self._contents(cluster)
+        contents = await self._build_contents(cluster)
         state = self._view.state
         former = self.stored or ClusterRecord(self._cluster_id, "", "", 0)
         deleted_at_ms = None
@@ -340,7 +367,7 @@ class ClusterRecorder:
         problems = flush_problems(flush, view.leases, assigned)
         return BlockedFlush(flush.requested_at_ms, tuple(problems)) if problems else None
 
-    async def _contents(self, cluster: Cluster) -> Contents:
+    async def _build_contents(self, cluster: Cluster) -> Contents:
         """Collect the ACLs, quotas, users and topics that clients created, and the broker and group configurations.
 
         SCRAM credentials are included only if the Cluster opts in. Raises Unavailable if the view's AccessRules may be
@@ -374,7 +401,7 @@ class ClusterRecorder:
         had_passwords = not self._without_password.issuperset(former.users)
         if had_passwords and not secret:
             vanished.add(_CREDENTIALS)
-        kept = self._keep_absent(vanished)
+        kept = self._track_absences(vanished)
         rules |= {name: former.access_rules[name] for name in kept - {_CREDENTIALS}}
         if _CREDENTIALS in kept:
             users, credentials = former.users, dict(former.credentials)
@@ -394,7 +421,10 @@ class ClusterRecorder:
         )
 
     async def _list_client_topics(self, cluster: Cluster) -> None:
-        """List the Topics if a topic was created, and if the interval has passed or a flush is waiting."""
+        """Update `_client_topics` from a list of the Topic objects, if a topic was created since the last list.
+
+        Such a list can be large, so it waits until `_topics_due_at`, unless a flush is waiting for the record.
+        """
         due_at = self._topics_due_at
         if due_at is None:
             return
@@ -417,8 +447,11 @@ class ClusterRecorder:
             return {}
         return await read_credentials(self._store, self._config.cluster_name)
 
-    def _keep_absent(self, names: set[str]) -> set[str]:
-        """Track how long each of these objects has been absent from a live Cluster, and return those that stay recorded."""
+    def _track_absences(self, names: set[str]) -> set[str]:
+        """Note since when each of these objects has been missing, and return those that must still stay in the record.
+
+        While the Cluster is gone or being deleted, all of them stay, and their absence is not timed.
+        """
         cluster, now = self._view.cluster, self._clock.monotonic()
         if cluster is None or cluster.meta.deletion_timestamp is not None:
             self._absent_since = {}
@@ -428,7 +461,10 @@ class ClusterRecorder:
 
 
 def _declarations_to_restore(view: ClusterView) -> list[AccessRules]:
-    """Return the declared group configs in effect, as the objects that a restore creates until the Users return."""
+    """Return the group configurations that User objects declare, converted to AccessRules.
+
+    A restore creates these AccessRules, so that the configurations apply until the User objects are applied again.
+    """
     by_owner: dict[str, list[GroupDeclaration]] = {}
     for group_id, source in sorted(view.group_configs().declared_in.items()):
         declaration = next(group for group in source.groups if group.name == group_id)

@@ -1,4 +1,15 @@
-"""The decisions about a compacted partition that depend on its local log: rewrites and retention (design 7.5)."""
+"""Decides when the bucket's copy of a compacted log is uploaded again, and which local records have expired.
+
+Every replica keeps the whole of a compacted log, and the bucket has only a copy (design 7.5). The cleaner removes
+superseded records from the local log, but uploaded objects are immutable, so the copy keeps those records and grows. The
+leader therefore occasionally does a *rewrite*: it uploads its log again from some offset on, and replaces the objects
+from that offset on. There are two reasons for a rewrite:
+
+- It frees at least as many bytes in the bucket as it uploads.
+- The topic sets `max.compaction.lag.ms`, so removed records must also leave the bucket in time. This is a *refresh*.
+
+The archiver calls `rewrite_start` to decide. `Tiering` calls `expired_below` wherever retention depends on the local log.
+"""
 
 from __future__ import annotations
 
@@ -37,12 +48,16 @@ def is_refresh_due(log: Log, manifest: Manifest, now_ms: int) -> bool:
 
 
 def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
-    """Return the offset from which the bucket's copy should be rewritten, or None. Raises KafkaError."""
+    """Return the offset from which the bucket's copy should be rewritten, or None if no rewrite is due.
+
+    Raises KafkaError if the local log cannot be read.
+    """
     starts = rewrite_starts(manifest, log.start_offset, log.compaction.offsets.removed_below)
-    not_uploaded = bytes_from(log, manifest.end_offset)
+    not_uploaded_bytes = bytes_from(log, manifest.end_offset)
 
     def local_bytes(start: int) -> int:
-        return bytes_from(log, start) - not_uploaded
+        """Return the local size of the records from `start` to the manifest's end, which a rewrite would replace."""
+        return bytes_from(log, start) - not_uploaded_bytes
 
     if is_refresh_due(log, manifest, now_ms):
         earliest_start = starts[0]
@@ -54,9 +69,10 @@ def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
 
 
 def expired_below(log: Log, high_watermark: int, now_ms: int) -> int:
-    """Return the log start that `retention.ms` and `retention.bytes` require of the local log.
+    """Return the log start offset that `retention.ms` and `retention.bytes` require of the local log.
 
-    The bucket's copy does not count, because it also holds records that the cleaner has removed.
+    Whole segments expire, oldest first, up to the first one that must stay or that has uncommitted records. The size of
+    the bucket's copy does not count, because the copy also holds records that the cleaner has removed.
     """
     config = log.config
     # Without `retention.bytes`, the excess is negative, so that not even an empty segment fits into it.

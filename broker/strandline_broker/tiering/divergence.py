@@ -1,5 +1,13 @@
 """Compares a leader's log with manifests that another copy of the cluster may have written (design 11.7).
 
+A *manifest* is the object that lists a partition's uploaded records. Its *parts* are *entries*, which each name one
+segment object, and *pages*, which hold many older entries. A log *diverges* from a manifest if the two have different
+records at the same offset. The archiver uses this module for two purposes:
+
+- `last_common_batch_differs` and `has_reused_offsets` detect a divergence that the leader epochs do not show.
+- `load_offloaded` finds the *offloaded* records, which the leader has deleted locally after their upload, when the newest
+  manifest cannot be trusted to describe them.
+
 Two copies of a cluster, such as the original and a restored backup, share their records up to the backup. Afterwards they
 can use the same leader epochs for different records, so equal epochs do not prove that two logs are equal.
 """
@@ -45,20 +53,22 @@ async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
         return False
     local = read_header(on_disk.read(), 0)
     stored = await remote.read(offset, 1)
-    return bool(stored) and _differ(local, read_header(stored, 0), offset)
+    return bool(stored) and _batches_conflict(local, read_header(stored, 0), offset)
 
 
 def has_reused_offsets(log: Log, manifest: Manifest) -> bool:
-    """Whether the log has records below the start of an empty manifest that are newer than that manifest.
+    """Return whether the log has written new records at offsets that an empty manifest has already given up.
 
-    Retention has left nothing else to compare, and adopting the manifest's log start would delete these records.
+    For example, retention has emptied a manifest of epoch 3, whose log start offset is 100. If the log has offset 99 in
+    epoch 5, that record is newer than the manifest and cannot be the one that expired. Adopting the manifest's log start
+    offset would delete it. An empty manifest has no batches to compare, so only the epochs can show this.
     """
     if manifest.parts or manifest.log_start <= log.start_offset:
         return False
     return log.epochs.epoch_of(manifest.log_start - 1) > manifest.name.leader_epoch
 
 
-def _differ(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
+def _batches_conflict(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
     """Whether the batches that two copies return for `offset` prove that the copies have different records."""
     if max(local.base_offset, stored.base_offset) > offset:
         return False  # a cleaner has removed the batch from one copy
@@ -77,11 +87,12 @@ def _differ(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
 async def load_offloaded(
     store: ObjectStore, keys: PartitionKeys, log: Log, log_start: int
 ) -> Manifest | None:
-    """Return an unwritten manifest of the records from `log_start` to the start of the local log.
+    """Return a manifest of the records from `log_start` to the start of the local log, or None if none agrees with the log.
 
-    It is the beginning of the newest manifest that agrees with the log, or None if none does. If that manifest omits
-    records, an older one is preferred whose objects still exist, because a clone may have written the newer one. Raises
-    ObjectStoreError.
+    The result exists only in memory. It is the beginning of the newest stored manifest that the local log continues. A
+    clone may have written that manifest, and its retention may have dropped records that this cluster still serves. If
+    records from `log_start` on are missing, an older manifest that has more of them is therefore preferred, provided that
+    its objects still exist. Raises ObjectStoreError.
     """
     local_start = log.start_offset
     if local_start <= log_start:
@@ -93,7 +104,7 @@ async def load_offloaded(
         # A manifest that has vanished or is damaged is skipped.
         with contextlib.suppress(NoSuchObject, FormatError):
             stored = decode_manifest(await store.get(keys.key(name)))
-            manifest = await _cut(store, keys, stored, local_start)
+            manifest = await _manifest_below(store, keys, stored, local_start)
             if not _is_continued_by(manifest, log, local_start):
                 continue
             if best is None:
@@ -136,8 +147,10 @@ async def _has_object(store: ObjectStore, keys: PartitionKeys, manifest: Manifes
     return True
 
 
-async def _cut(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> Manifest:
-    """Return an unwritten manifest of the entries that begin below `offset`."""
+async def _manifest_below(
+    store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int
+) -> Manifest:
+    """Return a manifest, only in memory, with those entries of `manifest` that begin below `offset`."""
     empty = empty_manifest(keys.topic_id, keys.partition, min(manifest.log_start, offset))
     parts = [part for part in manifest.parts if part.start_offset < offset]
     if not parts or manifest.log_start >= offset:

@@ -1,5 +1,9 @@
 """Copies a compacted partition from the bucket back to its leader's volume (design 7.5).
 
+A replica that is elected after a loss of records may have less than the bucket. For an ordinary topic it restarts its log
+at the end of the bucket's records, and serves the earlier ones from there. Every replica of a compacted topic must have the
+whole log on its volume, so the archiver of such a leader runs a `LogDownload` instead.
+
 The leader appends the bucket's batches as a follower would, which rebuilds the indexes, the producer state and the
 aborted transactions. It serves no request meanwhile. Its high watermark stays at the log start, so the cleaner has
 nothing to clean. An interrupted download leaves a log that ends below the manifest's end, and the next leader starts again.
@@ -56,7 +60,11 @@ class LogDownload:
         may_skip: Callable[[], bool] = lambda: False,
         skipped: Callable[[range, str], None] = lambda _records, _problem: None,
     ) -> None:
-        """`may_skip` returns whether unreadable records may be left out. `skipped` receives them and the cause."""
+        """Prepare the download of the offsets from `reset.log_start` up to `reset.start_offset`, where the manifest ends.
+
+        When records are unreadable, `may_skip` returns whether the user has accepted their loss. If so, `skipped` is
+        called with the offsets that are left out, and the cause.
+        """
         self._may_skip = may_skip
         self._skipped = skipped
         self._partition = partition
@@ -64,16 +72,16 @@ class LogDownload:
         self._remote = remote
         self._reset = reset
         self._now_ms = now_ms
-        self._has_begun = False
+        self._has_discarded_old_log = False
         # The start of the last range that was reported as skipped, so that a retry does not report the range again.
-        self._skipped_at = -1
+        self._last_skipped_start = -1
 
     async def run(self) -> None:
         """Download the log. After a RemoteError or KafkaError, the next call resumes. Raises LeadershipEndedError."""
         log, reset = self._partition.log, self._reset
-        if not self._has_begun:
-            await self._begin()
-            self._has_begun = True
+        if not self._has_discarded_old_log:
+            await self._discard_old_log()
+            self._has_discarded_old_log = True
         while log.end_offset < reset.start_offset:
             offset = max(log.end_offset, reset.log_start)
             batches = await self._read(offset)
@@ -81,7 +89,8 @@ class LogDownload:
             if log.append_follower(batches) < offset:
                 raise RemoteCorrupt(f"the bucket has no batch at offset {offset}")
             log.sync_soon()
-            # A cached read does not yield, and rolls must not pile up in the log's queue.
+            # A read from the cache does not yield to the event loop, so yield here. Then wait for the log's background
+            # work, so that a fast download cannot queue segment rolls faster than the disk completes them.
             await asyncio.sleep(0)
             await log.wait_for_changes()
             self._check_leadership()
@@ -89,7 +98,7 @@ class LogDownload:
         self._partition.finish_download(reset.log_start, reset.epochs)
         await self._wait_for_disk()
 
-    async def _begin(self) -> None:
+    async def _discard_old_log(self) -> None:
         """Discard the old log, but only after the bucket has proved readable."""
         reset = self._reset
         # The log start may lie within the first batch.
@@ -109,7 +118,11 @@ class LogDownload:
             await asyncio.sleep(_SYNC_POLL_S)
 
     async def _read(self, offset: int) -> memoryview:
-        """Return the intact batches from `offset` on. Raises RemoteCorrupt if the first one is damaged."""
+        """Return the next batches to append, from `offset` on.
+
+        They end before the first damaged batch. If the damage is at `offset` itself, the result is an empty batch that
+        covers the unreadable offsets. Raises RemoteCorrupt instead if the user has not accepted that loss.
+        """
         try:
             batches = memoryview(await self._remote.read(offset, PIECE_BYTES))
         except RemoteCorrupt as error:
@@ -142,13 +155,14 @@ class LogDownload:
 
     def _skip(self, records: range, problem: str) -> memoryview:
         """Report records as lost, and return the empty batch that takes their place."""
-        if records.start > self._skipped_at:
-            self._skipped_at = records.start
+        if records.start > self._last_skipped_start:
+            self._last_skipped_start = records.start
             self._skipped(records, problem)
         epoch = max(epoch_at(self._reset.epochs, records.start), 0)
         return memoryview(_empty_batch(records, epoch))
 
     def _check_leadership(self) -> None:
+        """Raise LeadershipEndedError if the leadership has changed. Call this between a wait and any change to the log."""
         if self._partition.leadership is not self._leadership:
             raise LeadershipEndedError
 

@@ -1,16 +1,20 @@
-"""Finds the earlier uploads of a `recovering` partition whose topic has `remote.storage.enable=false` (design 7.3).
+"""Finds out whether a partition that is not tiered now has uploads from an earlier time (design 7.3).
 
-A replica knows from its own files that its partition was once tiered. An empty replica does not, and after an unclean
-election it would use the uploaded offsets again. Such a leader therefore lists the partition's manifests before it serves:
+A topic may have uploaded records before it was set to `remote.storage.enable=false`. A replica normally knows that from
+its own files. An empty replica does not, and after an unclean election it would assign the uploaded offsets to new
+records. The untiered leader of a `recovering` partition therefore searches the bucket for a *manifest*, the object that
+lists a partition's uploads, before it serves:
 
 | result | the leader |
 |---|---|
-| a manifest | becomes tiered, and aligns its log with the bucket |
+| a manifest | becomes tiered, and *aligns* its log, which means that it adopts the bucket's records if it lacks them |
 | no manifest | serves, and stays untiered |
 | no response from the bucket for `WAIT_S` | serves, because an untiered topic must not depend on the bucket |
 
-In the last case the search continues until the leadership ends. If it finds a manifest, the partition becomes tiered then.
-Its archiver aligns a log that is still a prefix of the bucket's, and reports any other log as diverging.
+In the last case the search continues until the leadership ends. If it finds a manifest, the partition becomes tiered
+then. Its archiver aligns a log that is still a prefix of the bucket's records, and reports any other log as diverging.
+
+`Tiering` creates one `UploadSearch` for each such leadership. All searches of a broker share one `Listings`.
 """
 
 from __future__ import annotations
@@ -62,7 +66,11 @@ class Listings:
             await asyncio.sleep(backoff.next_s())
 
     async def wait_while_responsive(self, listing: asyncio.Task[bool]) -> None:
-        """Wait for a listing, for as long as the bucket responds to others. A long queue is thus no outage."""
+        """Wait until `listing` is done, or until the bucket has responded to no search of this broker for `WAIT_S`.
+
+        When many partitions are elected together, a listing may wait long for its turn. A fixed timeout would mistake
+        that queue for an outage, so the wait continues while other listings succeed.
+        """
         await asyncio.wait([listing], timeout=WAIT_S)
         while not listing.done() and self._clock.monotonic() < self._responded_at + WAIT_S:
             await asyncio.wait([listing], timeout=WAIT_S)
@@ -91,6 +99,7 @@ class UploadSearch:
         return self.belongs_to(self._partition) and not self._partition.log.failed
 
     async def _run(self) -> None:
+        """Follow the table in the module's docstring."""
         listing = asyncio.create_task(self._listings.has_manifest(self._bucket))
         try:
             await self._listings.wait_while_responsive(listing)
@@ -102,7 +111,7 @@ class UploadSearch:
                 )
             is_known_tiered = listing.done() and listing.result()
             if not is_known_tiered:
-                await self._serve()
+                await self._serve_local_log()
             has_manifest = await listing
             if has_manifest and self._is_needed:
                 logger.warning("%r: comparing the log with its earlier uploads", self._partition)
@@ -113,7 +122,7 @@ class UploadSearch:
         finally:
             listing.cancel()
 
-    async def _serve(self) -> None:
+    async def _serve_local_log(self) -> None:
         """End the alignment with the local log, as a leader without a bucket does when it is elected."""
         partition = self._partition
         if self._is_needed:

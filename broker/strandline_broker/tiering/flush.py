@@ -1,16 +1,23 @@
-"""Moves a flush through its phases, and confirms the deletion mark of a deleted Cluster (design 7.6).
+"""Carries out a flush, which brings all records, group offsets and the access state into the bucket (design 7.6).
 
-A *flush* brings all records, group offsets and the access state into the bucket. Its phases are:
+Uploads normally lag behind the clients. A flush closes that gap on request, for example before a cluster is suspended or
+deleted, so that a restore loses nothing. Every broker runs a `FlushService`. One of them is also the *writer*, the broker
+that maintains the cluster record (`cluster_recorder`). A flush passes through these phases:
 
 | phase     | what happens |
 |-----------|--------------|
 | UPLOADING | Every leader uploads its partitions, and reports a digest of their contents in its Lease. |
 | VERIFYING | The leaders report again. The flush is *quiescent* if no client has written in between. |
-| RECORDING | The *writer* of the cluster record stores a restore point and the record. |
+| RECORDING | The writer stores a restore point and the cluster record. |
 | COMPLETE  | After a quiescent flush, the brokers watch for the first later write, and record that there was one. |
 
-Any broker starts a flush. The writer ends each phase when the reports cover all partitions. All state is in the cluster
-store and changes by compare-and-swap, so a flush needs no operator and survives the restart of any broker.
+Any broker that sees a new request on the Cluster starts the flush. The writer ends each phase when the reports cover all
+partitions. The phase is kept in an annotation of the ClusterState and changes by compare-and-swap, so a flush needs no
+operator and survives the restart of any broker. `flush_progress` does the work for the single partitions.
+
+The service also has a part in the deletion of a Cluster that is being purged. The writer puts the time of the deletion,
+the *deletion mark*, into the cluster record, and confirms that to the operator, which waits before it removes the
+brokers.
 """
 
 from __future__ import annotations
@@ -76,9 +83,11 @@ POLL_INTERVAL_S = 0.25
 SLOW_POLL_INTERVAL_S = 1.0
 """The interval after a failure, in a slow or blocked phase, and while watching for the first write after a flush."""
 SLOW_AFTER_S = 10.0
+"""A phase counts as slow when it has lasted this long on this broker."""
 PROGRESS_INTERVAL_S = 2.0
 """Minimum interval between two Lease updates that report an unfinished phase."""
 REFRESH_TIMEOUT_S = 30.0
+"""The time allowed for listing one kind of object, in addition to the view's own allowance for lists."""
 _STOP_TIMEOUT_S = 2.0
 _INVENTORY_TIMEOUT_S = 5.0
 
@@ -108,13 +117,17 @@ class FlushService:
         self._lease_keeper = lease_keeper
         self._clock = clock
         self._rng = rng
+        # The progress of this broker's partitions in the current flush, or None if it is not working on a flush.
         self._progress: FlushProgress | None = None
-        # The flush id and phase for which the view last caught up with the store, when it did, and whether by a list.
+        # The view is this broker's cache of the cluster's objects, and must catch up with the store once in each phase.
+        # These fields hold the flush and phase for which it last did, the time, and whether it listed the PartitionSets.
+        # A broker that becomes the writer during a phase must catch up again if it has not listed them.
         self._caught_up_flush_id = ""
         self._caught_up_phase = ""
         self._caught_up_at = 0.0
         self._has_listed = False
         self._duties = DutyTable(view, lease_keeper.lease.broker_id)
+        # When this broker last put a report into its Lease.
         self._reported_at = float("-inf")
         # The UID of the deleted Cluster whose deletion mark this broker has confirmed.
         self._marked_uid = ""
@@ -148,6 +161,7 @@ class FlushService:
             await asyncio.sleep(interval_s)
 
     def _has_work(self) -> bool:
+        """Return whether `_poll` has anything to do. While it has not, the service only waits for changes of the view."""
         cluster, flush = self._view.cluster, flush_of(self._view.state)
         if cluster is not None and is_being_purged(cluster):
             return cluster.uid != self._marked_uid
@@ -161,15 +175,15 @@ class FlushService:
         """Take the next step, and return the time until the next poll."""
         cluster, flush = self._view.cluster, flush_of(self._view.state)
         if cluster is not None and is_being_purged(cluster):
-            await self._confirm_mark(cluster)
+            await self._confirm_deletion_mark(cluster)
         elif _is_new_request(request_of(cluster), flush):
-            await self._begin()
+            await self._start_flush()
         elif flush.phase in (FlushPhase.UPLOADING, FlushPhase.VERIFYING):
             await self._flush_partitions(flush)
             if self._clock.monotonic() > self._caught_up_at + SLOW_AFTER_S:
                 return SLOW_POLL_INTERVAL_S
         elif flush.phase == FlushPhase.RECORDING:
-            await self._record(flush)
+            await self._record_and_complete(flush)
         else:
             self._end_progress()
             self._duties.clear()
@@ -187,10 +201,11 @@ class FlushService:
             logger.warning("cannot report that clients wrote after the last flush: %r", error)
 
     async def _report_later_write(self, flush: FlushState) -> None:
+        """Record in a complete, quiescent flush that the bucket no longer has everything, if this broker has newer data."""
         if _awaits_later_write(flush) and has_unflushed_writes(self._tiering, self._keeper):
-            await self._replace(flush, flush._replace(written_after=True))
+            await self._swap_flush_state(flush, flush._replace(written_after=True))
 
-    async def _begin(self) -> None:
+    async def _start_flush(self) -> None:
         """Start a flush. It supersedes an unfinished one, whose data it includes."""
         # The view may be stale. Reading the request after the state ensures that no older request replaces a newer one.
         name = self._view.cluster_name
@@ -209,7 +224,7 @@ class FlushService:
             opted_out=tuple(opted_out[:MAX_OPTED_OUT]),
             opted_out_count=len(opted_out),
         )
-        await self._replace(former, flush)
+        await self._swap_flush_state(former, flush)
 
     async def _flush_partitions(self, flush: FlushState) -> None:
         """Advance and report this broker's partitions. The writer of the cluster record also tries to end the phase."""
@@ -235,7 +250,10 @@ class FlushService:
             await self._end_phase(flush)
 
     def _with_lost_partitions(self, report: FlushReport) -> FlushReport:
-        """Return an unfinished report if partitions are lost, because no leader uploads their records."""
+        """Return `report`, or an unfinished report with a problem if the PartitionSets of some partitions have vanished.
+
+        Those partitions have no leader that could upload their records, so the flush must not complete.
+        """
         lost = [
             (part.topic_name, part.slice_index * SLICE_SIZE + position)
             for part in self._view.lost_slices()
@@ -266,10 +284,11 @@ class FlushService:
             if is_current:
                 return False
             await self._view.wait_for_turn_to_list()
-        await self._refresh(PARTITION_SET)
+        await self._refresh_view(PARTITION_SET)
         return True
 
     async def _report(self, report: FlushReport) -> None:
+        """Publish a report in this broker's Lease if it has changed. Reports of unfinished work are rate-limited."""
         former, now = report_of(self._lease_keeper.lease), self._clock.monotonic()
         if report == former:
             return
@@ -289,7 +308,7 @@ class FlushService:
             return
         contents = format_digest(combine(int(report.contents, 16) for report in reports))
         if flush.phase == FlushPhase.UPLOADING:
-            await self._replace(flush, flush._replace(phase=FlushPhase.VERIFYING, contents=contents))
+            await self._swap_flush_state(flush, flush._replace(phase=FlushPhase.VERIFYING, contents=contents))
             return
         opted_out = opted_out_topics(self._view.partition_sets())
         verified = flush._replace(
@@ -301,9 +320,9 @@ class FlushService:
             opted_out_count=len(opted_out),
             skipped_deleted=tuple(skipped[:MAX_OPTED_OUT]),
         )
-        await self._replace(flush, verified)
+        await self._swap_flush_state(flush, verified)
 
-    async def _record(self, flush: FlushState) -> None:
+    async def _record_and_complete(self, flush: FlushState) -> None:
         """On the writer of the cluster record, store a restore point and the record, and then complete the flush."""
         recorder = self._keeper.record
         epoch = recorder.epoch
@@ -311,11 +330,12 @@ class FlushService:
             return
         blocker = self._points.flush_problem(flush.id)
         if blocker is not None:
-            # The flush waits for its point. The text is empty while the attempts have not failed repeatedly.
+            # The restore point of this flush is not stored yet, so try again at the next poll. An empty text means that
+            # this is still normal. Otherwise the attempts have failed repeatedly, and the user must learn why.
             if blocker:
                 await self._report_problem(flush, f"no restore point can be taken: {blocker}")
             return
-        await self._refresh(ACCESS_RULES, CLUSTER)
+        await self._refresh_view(ACCESS_RULES, CLUSTER)
         try:
             await recorder.record()
         except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
@@ -323,17 +343,18 @@ class FlushService:
             await self._report_problem(flush, problem)
             raise
         await self._update_inventory(verify=False)
-        # Write, then look: a successor that is elected after this list loads the record that was just written.
-        await self._refresh(PARTITION_SET)
+        # Another broker may have become the writer meanwhile, and may have loaded the record before this write. Complete
+        # the flush only if a fresh list still shows this broker as the writer. Any later writer loads the new record.
+        await self._refresh_view(PARTITION_SET)
         if recorder.epoch == epoch:
-            await self._replace(flush, flush._replace(phase=FlushPhase.COMPLETE))
+            await self._swap_flush_state(flush, flush._replace(phase=FlushPhase.COMPLETE))
 
     async def _report_problem(self, flush: FlushState, problem: str) -> None:
         await self._report(
             FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:MAX_PROBLEM_LENGTH],))
         )
 
-    async def _confirm_mark(self, cluster: Cluster) -> None:
+    async def _confirm_deletion_mark(self, cluster: Cluster) -> None:
         """Write the deletion mark and confirm it on ClusterState. The operator then removes the brokers."""
         recorder = self._keeper.record
         is_writer = await recorder.record()
@@ -341,7 +362,7 @@ class FlushService:
             await annotate_state(self._store, cluster.name, ANNOTATION_DELETION_MARKED, cluster.uid)
             self._marked_uid = cluster.uid
 
-    async def _refresh(self, *kinds: str) -> None:
+    async def _refresh_view(self, *kinds: str) -> None:
         """Bring the view up to date with consistent lists. Raises Unavailable."""
         for kind in kinds:
             is_fresh = False
@@ -351,8 +372,12 @@ class FlushService:
             if not is_fresh:
                 raise Unavailable(f"cannot list the objects of kind {kind}")
 
-    async def _replace(self, former: FlushState, flush: FlushState) -> None:
-        """Store a new state, unless another broker has changed it. Raises StoreError."""
+    async def _swap_flush_state(self, former: FlushState, flush: FlushState) -> None:
+        """Replace the stored state `former` with `flush`. Raises StoreError.
+
+        If another broker has changed the state first, this does nothing, and the next poll continues from that broker's
+        state.
+        """
         obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
         if flush_of(ClusterState.from_object(obj)) != former:
             return

@@ -1,7 +1,12 @@
-"""Derives the partitions of a flush from the view, in short steps of the event loop (design 4.2).
+"""Works out which partitions each broker must flush, without blocking the event loop in a large cluster (design 4.2).
 
-A *duty* is a partition that its leader must flush. A flush reads the duties several times per second, while the Leases in
-the view change just as often. The table therefore reads a slice again only if the slice has changed.
+A *duty* is a partition that its leader must bring into the bucket during a flush. Each broker needs its own duties, and
+the broker that ends the phases of the flush needs all of them, to check that the reports cover all partitions.
+
+The duties follow from the *view*, the broker's cache of the cluster's objects, in which each *slice* (a PartitionSet)
+describes a range of one topic's partitions. A flush needs the duties several times per second, and the view changes just
+as often, because it includes the Leases. `DutyTable` therefore remembers the duties of each slice, and computes them
+again only if that slice has changed.
 """
 
 from __future__ import annotations
@@ -20,10 +25,15 @@ if TYPE_CHECKING:
     from strandline_cluster.model import PartitionSet
 
 _DIGESTED_PER_STEP: Final = 2_000
+"""After digesting about this many duties, the table lets other tasks run."""
 
 
 class DutyTable:
-    """The result of `duties` for a view. With a `broker_id`, only the entry of that broker is complete."""
+    """A cache of the duties of each leader.
+
+    With a `broker_id`, the table skips the slices that are known not to involve that broker. That is cheaper, but only
+    that broker's duties are then complete.
+    """
 
     def __init__(self, view: ClusterCache, broker_id: int | None = None) -> None:
         self._view = view
@@ -51,7 +61,7 @@ class DutyTable:
         async for part in in_steps(changed):
             slices[part.name] = part, slice_duties(part)
         by_leader = join_duties(slices.values())
-        await _digest(by_leader.values())
+        await _precompute_coverage(by_leader.values())
         self._slices, self._by_leader = slices, by_leader
         return by_leader
 
@@ -60,8 +70,11 @@ class DutyTable:
         self._slices, self._by_leader = {}, {}
 
 
-async def _digest(assigned: Iterable[Duties]) -> None:
-    """Compute the digests in steps, so that no reader has to compute all of them at once."""
+async def _precompute_coverage(assigned: Iterable[Duties]) -> None:
+    """Compute each leader's `coverage`, the digest that identifies its partitions, and let other tasks run in between.
+
+    Otherwise the first caller that compares the reports with the duties would compute all digests without a pause.
+    """
     digested_count = 0
     for duties in assigned:
         if digested_count >= _DIGESTED_PER_STEP:

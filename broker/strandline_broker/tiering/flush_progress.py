@@ -1,11 +1,20 @@
 """Flushes the partitions that one broker leads, and summarizes their progress in a report (design 7.6).
 
-The archivers, `OffsetSnapshots` and `TopicRecorder` do all the writing. This module fixes a target for each partition,
-rolls segments, and checks whether the bucket has reached the target. Every check is level-triggered, so a new leader
-starts from scratch and needs nothing from its predecessor.
+A flush must finish even while clients keep writing. When a leader first sees the flush, it therefore fixes a *target* for
+each partition, which is the log end offset at that moment. A partition is flushed when the bucket has its data up to the
+target. The steps depend on the topic:
 
-An object may have vanished since its upload, such as through a lifecycle rule. Each flush therefore lists the objects of
-every partition and reads the broker's snapshots and topic manifests, and waits for the repair of what is missing.
+- For records, roll the active segment, and wait until the archiver has a *confirmed* manifest that reaches the target. A
+  manifest is confirmed when it is stored and a later listing has shown no newer leader.
+- For group offsets, wait until the transactions below the target have ended, and then for a snapshot of the offsets.
+
+`flush.FlushService` calls `FlushProgress.advance` repeatedly. The archivers, `OffsetSnapshots` and `TopicRecorder` do all
+the writing, and each call only looks at their current state and prompts them. A new leader therefore starts from scratch,
+and needs nothing from its predecessor.
+
+An object may have vanished since its upload, such as through a lifecycle rule. Each flush therefore also lists the
+objects of every partition and reads the broker's snapshots and topic manifests, and waits for the repair of what is
+missing.
 """
 
 from __future__ import annotations
@@ -42,7 +51,9 @@ logger = logging.getLogger(__name__)
 
 MAX_REPORTED_PROBLEMS = 5
 _SLICE_S = 0.002
+"""How long `advance` works before it lets other tasks run."""
 _CHECKS_AT_ONCE = 16
+"""The limit of concurrent checks that stored objects still exist."""
 _RETRY_S = 1.0
 _NOT_STARTED = "the leader has not started to upload"
 _BUCKET_FAILS = "requests to the bucket are failing"
@@ -56,10 +67,12 @@ class _Waiting(NamedTuple):
 
 
 class _Flushed(NamedTuple):
-    """A partition's target is in the bucket. `changed` means that the partition was written since."""
+    """A partition's target is in the bucket."""
 
     digest: int = 0
+    """Identifies the flushed data, so that two phases can be compared. It is 0 for a partition that does not count."""
     changed: bool = False
+    """Whether clients have written beyond the target, which means that the flush is not quiescent."""
 
 
 @dataclass(slots=True)
@@ -68,6 +81,7 @@ class _Check:
 
     is_done: bool = False
     has_failed: bool = False
+    """Whether an attempt has ended without a result."""
 
     async def run(self, attempt: Callable[[], Awaitable[bool]], slots: asyncio.Semaphore) -> None:
         """Call `attempt` until it returns True."""
@@ -94,7 +108,7 @@ class _Target:
     end: int
     """The log end when the owner first saw the flush."""
     markers_end: int | None = None
-    """The high watermark when the transactions below `end` had finished."""
+    """The high watermark when the transactions below `end` had finished. Their commit and abort markers lie below it."""
     changes: int | None = None
     """For group offsets: the number of offset changes that the snapshot must include."""
     digest: int | None = None
@@ -114,9 +128,9 @@ class FlushProgress:
         self._keeper = keeper
         self._clock = clock
         self._targets: dict[PartitionId, _Target] = {}
-        self._slots = asyncio.Semaphore(_CHECKS_AT_ONCE)
+        self._check_slots = asyncio.Semaphore(_CHECKS_AT_ONCE)
         self._tasks: list[asyncio.Task[None]] = []
-        self._metadata = self._start_check(self._verify_metadata)
+        self._metadata_check = self._start_check(self._verify_metadata)
 
     def close(self) -> None:
         """Cancel the unfinished checks."""
@@ -125,10 +139,11 @@ class FlushProgress:
 
     def _start_check(self, attempt: Callable[[], Awaitable[bool]]) -> _Check:
         check = _Check()
-        self._tasks.append(asyncio.create_task(check.run(attempt, self._slots)))
+        self._tasks.append(asyncio.create_task(check.run(attempt, self._check_slots)))
         return check
 
     async def _verify_metadata(self) -> bool:
+        """Have missing or damaged snapshots and topic manifests written again. Return whether all were checked."""
         try:
             await self._keeper.snapshots.verify()
             await self._keeper.topics.verify()
@@ -147,7 +162,7 @@ class FlushProgress:
         blocked: dict[str, list[tuple[str, int]]] = {}
         slice_end = self._clock.monotonic() + _SLICE_S
         for duty in assigned:
-            result = self._advance(duty)
+            result = self._advance_partition(duty)
             if isinstance(result, _Flushed):
                 flushed.append(result)
             elif result.problem:
@@ -164,7 +179,7 @@ class FlushProgress:
             changed=any(result.changed for result in flushed),
         )
 
-    def _advance(self, duty: Duty) -> _Waiting | _Flushed:
+    def _advance_partition(self, duty: Duty) -> _Waiting | _Flushed:
         part = duty.part
         result = self._flush_data(duty)
         if isinstance(result, _Waiting):
@@ -174,8 +189,8 @@ class FlushProgress:
             topics = self._keeper.topics
             if not topics.is_current(part):
                 return _Waiting(_BUCKET_FAILS if topics.is_failing(part.topic_id) else "")
-            if not self._metadata.is_done:
-                return _Waiting(self._metadata.problem)
+            if not self._metadata_check.is_done:
+                return _Waiting(self._metadata_check.problem)
         # A restore omits deleted topics, and their purge must not change the digest.
         return _Flushed() if part.deleting else result
 
@@ -195,7 +210,7 @@ class FlushProgress:
             return self._flush_offsets(key, partition)
         return self._flush_records(key, partition)
 
-    def _target(self, key: PartitionId, owner: object, partition: Partition) -> _Target:
+    def _get_or_set_target(self, key: PartitionId, owner: object, partition: Partition) -> _Target:
         target = self._targets.get(key)
         if target is None or target.owner is not owner:
             # Use the log end, because a new leader's high watermark may lag behind the committed records.
@@ -211,7 +226,7 @@ class FlushProgress:
             return _Waiting(_NOT_STARTED)
         if partition.alignment is Alignment.LOG or not archiver.copies:
             return _Waiting(archiver_problem(archiver))
-        target, log = self._target(key, archiver, partition), partition.log
+        target, log = self._get_or_set_target(key, archiver, partition), partition.log
         if target.markers_end is None and partition.last_stable_offset >= target.end:
             target.markers_end = partition.high_watermark
             if partition.last_stable_offset == log.end_offset:
@@ -248,13 +263,14 @@ class FlushProgress:
         slot = snapshots.slot_of(partition)
         if slot is None:
             return _Waiting(commit_problem(partition, partition.log.end_offset))
-        target = self._target(key, slot, partition)
+        target = self._get_or_set_target(key, slot, partition)
         if target.markers_end is None:
             if partition.last_stable_offset < target.end:
                 return _Waiting(commit_problem(partition, target.end))
             target.markers_end = partition.high_watermark
         if target.changes is None:
-            # A committed marker moves the last stable offset before the coordinator has applied it.
+            # The last stable offset moves as soon as a marker is committed, but the coordinator applies the marker later.
+            # Wait until no append below `markers_end` is pending, or the snapshot could lack the transaction's offsets.
             if slot.appends and slot.appends[0].base_offset < target.markers_end:
                 return _Waiting()
             target.changes = slot.machine.offset_changes
@@ -263,8 +279,8 @@ class FlushProgress:
             if digest is None:
                 snapshots.expedite(slot)
                 return _Waiting(_BUCKET_FAILS if snapshots.is_failing(slot) else "")
-            if not self._metadata.is_done:
-                return _Waiting(self._metadata.problem)
+            if not self._metadata_check.is_done:
+                return _Waiting(self._metadata_check.problem)
             target.digest = digest
         changed = slot.machine.offset_changes != target.changes or _has_open_transaction(slot)
         return _Flushed(target.digest, changed)
@@ -284,7 +300,7 @@ def has_unflushed_writes(tiering: Tiering, keeper: BucketKeeper) -> bool:
 
 
 async def _check_objects(archiver: Archiver) -> bool:
-    """Return whether a listing has found the partition's missing objects, or the result is no longer needed."""
+    """Search a listing for the partition's missing objects, and have them repaired. Return False to be called again."""
     if archiver.has_ended:
         return True
     return await BucketScrub(archiver, archiver.repair).check_listing()
@@ -295,11 +311,12 @@ def _confirmed_end(archiver: Archiver, end: int) -> int | None:
     state = archiver.state
     if state.confirmed is not None:
         return state.confirmed.upload_from if state.confirmed.upload_from >= end else None
-    # An epoch without writes confirms no manifest, so the loaded one applies.
+    # A leader that has had nothing to write in its epoch never confirms a manifest. The manifest that it loaded counts
+    # instead, provided that no write has begun or is waiting.
     is_idle = state.phase is ArchiverPhase.READY and not state.is_dirty and not state.sequence
     if not is_idle or state.published is None or state.published.upload_from < end:
         return None
-    # A partition without records needs no stored manifest. It has sequence 0.
+    # Sequence 0 marks the empty placeholder of a partition that has no manifest in the bucket.
     return state.published.upload_from if state.published.name.sequence else 0
 
 

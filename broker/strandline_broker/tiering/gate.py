@@ -1,10 +1,18 @@
-"""The gate through which a broker uses its bucket. Reads always pass, and writes only if the cluster owns the bucket.
+"""Keeps a broker from changing a bucket that may belong to another copy of its cluster (design 11.7).
 
-`stamps.BucketStamps` decides that (design 11.7). To the writers, a shut gate looks like a bucket that denies writes, so
-they need no code of their own for it.
+A clone or a restored backup has the same cluster id and bucket as its original, so the two could destroy each other's
+objects. The broker's writers therefore use the bucket through a `BucketGate`, which consults an `Ownership` first. In a
+running broker that is `stamps.BucketStamps`.
 
-An owner may still have to wait before it removes objects (`removals`). The gate then defers each deletion. Every writer
-tolerates that, because any request to the bucket may land late.
+| request   | the gate |
+|-----------|----------|
+| read      | always passes it on |
+| put, copy | raises `GateShut` unless the cluster owns the bucket |
+| delete    | does the same, and *defers* the deletion while another copy may still need the objects (`removals`) |
+
+To the writers, a shut gate looks like a bucket that denies writes, so they need no code of their own for it. A deferred
+deletion is reported as successful, and is sent later by `delete_deferred`. Every writer tolerates that, because any
+request to the bucket may take effect late.
 """
 
 from __future__ import annotations
@@ -34,13 +42,24 @@ class GateShut(Rejected):
 
 
 class Ownership:
-    """Whether the cluster owns its bucket. This base class describes a bucket that no other cluster can reach."""
+    """Tells the gate and the writers what this cluster may do with its bucket.
+
+    The methods of this base class permit everything, which suits a bucket that no other cluster can reach.
+    """
 
     async def admit_write(self, *, recheck: bool = False) -> None:
-        """Return if the broker may write. `recheck` distrusts earlier checks. Raises ObjectStoreError."""
+        """Return normally if the broker may write, and raise GateShut if it may not.
+
+        The call may have to check the bucket, so it can also raise any other ObjectStoreError. It normally reuses the
+        result of a recent check. With `recheck`, only a check that begins after this call counts.
+        """
 
     def note_outranked(self, topic_id: UUID, partition: int, own_epoch: int, bucket_epoch: int) -> None:
-        """Request a higher leader epoch, because the bucket has an object that sorts after the one just written."""
+        """Request a leader epoch above `bucket_epoch` for a partition that this broker leads in `own_epoch`.
+
+        A writer calls this when it finds an object whose name sorts after the one that it has just written. A restore
+        reads only the highest name, so it would ignore this leader's objects until the epoch is raised.
+        """
 
     @property
     def is_shut(self) -> bool:
@@ -49,26 +68,33 @@ class Ownership:
 
     @property
     def may_delete_records(self) -> bool:
-        """Whether retention may raise log start offsets, and the objects of records may be given up."""
+        """Whether records may be given up, by raising log start offsets or by deleting segment objects and pages.
+
+        This is False while the cluster's retention settings may be outdated. The gate then rejects such deletions.
+        """
         return True
 
     @property
     def may_remove_objects(self) -> bool:
-        """Whether no other copy of the cluster is known or suspected to need the objects that this one has given up."""
+        """Whether objects that this cluster no longer needs may really be removed from the bucket.
+
+        This is False while another copy of the cluster may still need them. The gate then defers all deletions.
+        """
         return True
 
     @property
     def was_displaced(self) -> bool:
-        """See `BucketConflict.was_displaced`."""
+        """Whether this cluster had lost the bucket while running, before its last takeover. See `BucketConflict`."""
         return False
 
     @property
     def takeover_epoch(self) -> int:
-        """See `BucketConflict.takeover_epoch`."""
+        """The leader epoch to which the last takeover of the bucket raised all partitions, or 0 if there was none."""
         return 0
 
 
 UNDISPUTED = Ownership()
+"""The ownership that permits everything. A gate uses it until `guard_with` is called."""
 
 
 class BucketGate:
@@ -110,7 +136,7 @@ class BucketGate:
         while self._can_delete_deferred():
             await self.ownership.admit_write()
             if not self._can_delete_deferred():
-                return  # a contest or an incident has appeared during the check
+                return  # another copy of the cluster was noticed while `admit_write` was waiting
             keys = list(islice(self._deferred, MAX_DELETE))
             await self.unchecked.delete(keys)
             for key in keys:
@@ -121,7 +147,11 @@ class BucketGate:
         return bool(self._deferred) and ownership.may_remove_objects and ownership.may_delete_records
 
     def forget_deferred(self) -> None:
-        """Drop the deferred deletions, because a takeover or a write-back may bring their objects back into use."""
+        """Drop the deferred deletions, because their objects may be needed again.
+
+        That can happen when this cluster takes the bucket over, or when brokers write saved objects back to the cluster
+        store.
+        """
         self._deferred.clear()
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
@@ -142,5 +172,6 @@ class BucketGate:
 
 
 def _holds_records(key: str) -> bool:
+    """Return whether a key names a segment object, or a manifest page, which lists such objects."""
     parsed = parse_key(key)
     return parsed is not None and isinstance(parsed.name, SegmentName | PageName)

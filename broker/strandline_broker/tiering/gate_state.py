@@ -1,8 +1,14 @@
-"""Decides what a broker may do while another copy of its cluster may be using the bucket (design 11.7). Pure.
+"""Decides what a broker may do while another copy of its cluster may be using the bucket (design 11.7).
 
 A clone or a restored backup has the id and the bucket of its original. Every write to the bucket therefore passes a
-*gate*, which is shut while the bucket may belong to the other copy. A broker that finds a newer stamp in the bucket records
-an *incident* in ClusterState. An administrator can end the incident by accepting a *takeover* of the bucket.
+*gate*, which is shut while the bucket may belong to the other copy. These terms describe the situation:
+
+- The *stamp* is a counter that a cluster keeps both in its ClusterState and in the bucket. The bucket is *newer* if its
+  stamp is the higher one, which means that the other copy has written to it.
+- A broker that finds the bucket newer records an *incident* in ClusterState. An administrator can end the incident by
+  accepting a *takeover*, with which this cluster claims the bucket.
+- The *view* is a broker's cache of the cluster's Kubernetes objects. It is *frozen* while those objects seem to have been
+  rolled back. After their recovery, a *hold* prevents deletions until an administrator accepts the result.
 
 | situation                                                    | gate | records are deleted | producers |
 |--------------------------------------------------------------|------|---------------------|-----------|
@@ -19,7 +25,7 @@ lack records that the bucket has:
 - It found the bucket newer at its start, and the store has neither that stamp nor an incident yet.
 - It rejected producers until a takeover, and its leaders are still comparing their logs with the bucket.
 
-`stamps.BucketStamps` collects the facts, and `gate.BucketGate` applies the result.
+The functions here do no I/O. `stamps.BucketStamps` collects the facts, and `gate.BucketGate` applies the result.
 """
 
 from __future__ import annotations
@@ -70,10 +76,15 @@ def decide_gate(facts: GateFacts) -> GateState:
 
 
 def has_started_behind(*, recorded: bool | None, has_been_open: bool) -> bool:
-    """Return what a broker that finds the bucket newer records in the incident. `recorded` is None for a new incident.
+    """Return whether the cluster was already behind its bucket when it started, so that it must reject producers.
 
-    A broker whose gate has been open since its start proves that the volumes are not from a backup. That proof lasts for
-    the whole incident, so a broker that restarts afterwards does not make the cluster reject producers.
+    Such a cluster may run on volumes from a backup, and would assign offsets that the bucket already has. A broker that
+    finds the bucket newer stores the result in the incident. `recorded` is the value stored so far, or None for a new
+    incident.
+
+    `has_been_open` means that this broker has passed a check since its start, which proves that the volumes are not from
+    a backup. That proof lasts for the whole incident, so a broker that restarts afterwards does not make the cluster
+    reject producers.
     """
     if has_been_open:
         return False

@@ -1,14 +1,19 @@
 """Keeps this broker's inventory in the bucket, and notices when the bucket loses it (design 7.10).
 
-An *inventory* is an object that lists the newest key of each series of objects that the broker writes, such as the
-manifests of one partition. It lets a restore notice that an object is missing.
+Most metadata in the bucket forms *series* of numbered objects, such as the manifests of one partition, and only the
+newest object of a series counts. If that object vanishes, a restore cannot tell from the series alone. Each broker
+therefore writes an *inventory*, an object that lists the newest key of each series that the broker writes.
 
-A new inventory has the keys of the former one, raised to the objects that this broker has since stored or loaded. A key
-stays when the broker loses a partition, because the partition may be offline or its PartitionSet may have vanished. Only
-the keys of purged topics leave.
+An update has three steps:
 
-The former inventory is read from the bucket each time. Deleting the inventories therefore makes the brokers forget what
-they no longer hold.
+1. Read the broker's former inventory from the bucket.
+2. Merge it with the *held* objects, which the broker has stored or loaded in its current roles. In each series the higher
+   key wins.
+3. Write the result under the next sequence number, and delete the older inventories.
+
+A key stays when the broker loses a partition, because the partition may be offline or its PartitionSet may have vanished,
+so that no other broker lists it. The keys of purged topics are dropped. Because step 1 always reads the bucket, an
+administrator can delete the inventories to make the brokers forget the objects that they no longer hold.
 """
 
 from __future__ import annotations
@@ -90,6 +95,7 @@ class InventoryWriter:
                 logger.info("cannot update the inventory in the bucket, retrying: %s", error)
 
     async def _is_gone(self) -> bool:
+        """Return whether the last known inventory has vanished from the bucket. The test reads only one byte."""
         if self._name is None:
             return False
         try:
@@ -103,8 +109,8 @@ class InventoryWriter:
         is_intact = await self._load(names[-1] if names else None)
         if is_intact and not _is_outdated(self._stored, held):
             return
-        inventory = _combined(self._stored, held, self._purged_ids(), self._clock.now_ms())
-        # Sequences have no holes, so a hole shows that a bucket is a copy (`copied_history`).
+        inventory = _merge_inventories(self._stored, held, self._purged_ids(), self._clock.now_ms())
+        # Never skip a number. `copied_history` relies on that, and takes a gap as evidence that the bucket is a copy.
         sequence = names[-1].sequence + 1 if names else 1
         self._name = await write_inventory(
             self._store, self._cluster_id, self._broker_id, sequence, inventory
@@ -113,7 +119,11 @@ class InventoryWriter:
         await delete_all(self._store, [name.key(self._cluster_id) for name in names])
 
     async def _load(self, newest: InventoryName | None) -> bool:
-        """Read the newest stored inventory, if there is one. Return False if it is unreadable."""
+        """Read the inventory `newest` into `_stored`, and return False if it is unreadable.
+
+        `newest` is None if the bucket has no inventory of this broker. If this process knows of a later inventory than
+        the bucket has, the call also sets `vanished`.
+        """
         if self._name is not None and (newest is None or newest < self._name):
             logger.error(
                 "%s has vanished from the bucket; checking all objects", self._name.key(self._cluster_id)
@@ -131,11 +141,13 @@ class InventoryWriter:
 
 
 def _is_outdated(stored: Inventory, held: Inventory) -> bool:
-    """Whether a series has a newer object, or this broker has begun or ceased to name a point.
+    """Return whether `held` has changes that justify writing a new inventory.
 
-    A newer point is no reason, because an idle cluster takes points too.
+    That is so if a series has a newer object, or if only one of the two inventories lists a restore point. A newer
+    restore point alone is no reason, because an idle cluster takes restore points too and would never stop writing
+    inventories.
     """
-    if _names_point(stored) != _names_point(held):
+    if _lists_restore_point(stored) != _lists_restore_point(held):
         return True
     new_keys = [key for key in held.keys - stored.keys if not key.endswith(POINT_SUFFIX)]
     if not new_keys:
@@ -144,12 +156,18 @@ def _is_outdated(stored: Inventory, held: Inventory) -> bool:
     return not set(new_keys).isdisjoint(newest_of_each_series)
 
 
-def _names_point(inventory: Inventory) -> bool:
+def _lists_restore_point(inventory: Inventory) -> bool:
     return any(key.endswith(POINT_SUFFIX) for key in inventory.keys)
 
 
-def _combined(stored: Inventory, held: Inventory, purged_ids: Collection[UUID], now_ms: int) -> Inventory:
-    """Return the next inventory. A point does not carry over, because turning points off may delete all of them."""
+def _merge_inventories(
+    stored: Inventory, held: Inventory, purged_ids: Collection[UUID], now_ms: int
+) -> Inventory:
+    """Return the next inventory, which has the highest key of each series in `stored` and `held`.
+
+    The stored keys of purged topics are left out. So is the stored restore point, because turning restore points off may
+    delete all of them.
+    """
     kept = [
         key for key in stored.keys if not key.endswith(POINT_SUFFIX) and topic_id_of(key) not in purged_ids
     ]

@@ -1,8 +1,19 @@
-"""Runs the writers of everything in the bucket besides records and their manifests.
+"""Runs the background tasks that keep a cluster's metadata in the bucket.
 
-`BucketKeeper` writes the cluster record, topic manifests and snapshots of group offsets, and sweeps purged topics. These
-objects, the segments and their manifests are all that a restore needs (invariant 6). The keeper also writes the inventory
-that names them, and has them written again if they vanish. No client request waits for any of this.
+The archivers upload records, but a restore also needs to know the topics, the consumers' positions and the permissions.
+Each broker with a bucket has one `BucketKeeper`, which owns these components:
+
+| attribute   | what it does |
+|-------------|--------------|
+| `record`    | writes the cluster record, with the cluster's name, ACLs, quotas and users |
+| `topics`    | writes a topic manifest, with the topic's definition, for each topic |
+| `snapshots` | writes snapshots of the committed offsets of groups |
+| `inventory` | lists the newest of this broker's objects, so that a restore can notice a missing one |
+| `sweeper`   | deletes the objects of purged topics |
+
+The keeper also *scrubs* the metadata: it periodically reads the newest objects back, and has missing or damaged ones
+written again. If the inventory itself vanishes, the bucket has probably lost more, so the keeper then checks the objects
+of all led partitions at once. No client request waits for any of this.
 """
 
 from __future__ import annotations
@@ -42,10 +53,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 KEEPER_INTERVAL_S = 1.0
+"""The interval at which the snapshot writer and the sweeper look for due work."""
 LAST_SNAPSHOTS_S = 3.0
 """How long shutdown waits for the final offset snapshots."""
 LISTINGS_AT_ONCE = 16
+"""The number of partitions that are checked concurrently after the inventory has vanished."""
 LOSS_SCRUB_ATTEMPTS = 10
+"""How often that check is attempted. Objects that remain unchecked are left to the periodic scrubs."""
 LOSS_SCRUB_RETRY_S = 30.0
 """The pause before an incomplete scrub after a vanished inventory is repeated."""
 
@@ -128,7 +142,7 @@ class BucketKeeper:
         tasks.keep(self.record.run)
         tasks.keep(self.inventory.run)
         tasks.keep(self._scrub_forever)
-        tasks.keep(self._scrub_after_losses)
+        tasks.keep(self._scrub_when_inventory_vanishes)
         tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
 
@@ -150,7 +164,7 @@ class BucketKeeper:
                 is_complete = False
         return is_complete
 
-    async def _scrub_after_losses(self) -> None:
+    async def _scrub_when_inventory_vanishes(self) -> None:
         """Check all objects of this broker whenever its inventory has vanished, as from a bucket that was emptied."""
         while True:
             await self.inventory.vanished.wait()
@@ -164,14 +178,17 @@ class BucketKeeper:
                 await asyncio.sleep(LOSS_SCRUB_RETRY_S)
 
     async def _held_objects(self) -> Inventory:
-        """Return the newest objects that this broker has stored or loaded in its current roles."""
+        """Return the keys of the newest objects that this broker has stored or loaded in its current roles.
+
+        They go into the broker's inventory, where the manifests of deleted topics are also marked as *tombstones*.
+        """
         cluster_id = self._tiering.cluster_id
         keys = set(self.snapshots.stored_keys())
         tombstones: set[str] = set()
         async for archivers in in_groups(self._tiering):
             for archiver in archivers:
                 manifest = archiver.state.published
-                # Sequence 0 stands for a partition without a manifest.
+                # A partition without a manifest in the bucket has a placeholder with sequence 0, which names no object.
                 if manifest is not None and manifest.name.sequence:
                     keys.add(archiver.keys.key(manifest.name))
         async for topics in in_groups(self.topics.stored_manifests()):
@@ -192,7 +209,10 @@ class BucketKeeper:
         return Inventory(frozenset(keys), frozenset(tombstones), self._location)
 
     async def before_stop(self) -> None:
-        """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""
+        """Save the offsets of the groups that this broker coordinates, or log a warning if that fails or takes too long.
+
+        A stopping broker calls this both before and after it hands its leaderships to other brokers.
+        """
         try:
             async with asyncio.timeout(LAST_SNAPSHOTS_S):
                 await self.snapshots.write_all()

@@ -1,9 +1,17 @@
-"""Finds the times from which the objects of a partition age, for retention in the bucket.
+"""Finds out how old the uploaded records of a partition are, so that `retention.ms` deletes none of them too early.
 
-A manifest has only the timestamps of batch headers, which can show that an object is new, but not that it is old
-(`log.record_times`). An upload therefore puts the time of the newest record into the object's name. An object without such
-a name is read once, when its headers say that it is old. If its records are unreadable or have no timestamps, it ages from
-its modification time.
+A partition's manifest lists *parts*. A part is an *entry*, which names one segment object, or a *page* of older entries.
+The manifest has the highest timestamp in each part's batch headers. Some producers leave that header field unset, so it
+can prove that a part is new, but not that it is old (`log.record_times`). The time of a part therefore comes from the
+first of these sources that is available:
+
+1. The object's name, into which an upload puts the time of the newest record.
+2. The records themselves. They are read once, and only when the headers suggest that the part has expired.
+3. The object's modification time, if the records are unreadable or have no timestamps.
+4. The time at which a manifest with the part was written, if the store reports no modification time.
+
+The time of a page is that of its newest entry. Retention calls `ObjectTimes.newest_ms`, which does no I/O, and starts
+`ObjectTimes.read` in the background whenever `needs_reading` shows that a time is missing.
 """
 
 from __future__ import annotations
@@ -30,8 +38,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _BATCHES_PER_TURN = 64
+"""The number of batches that are examined before other tasks may run."""
 _MAX_INLINE_BYTES = 4 << 10
+"""The size of the largest batch that is decoded on the event loop instead of in a thread."""
 _MODIFIED_RESOLUTION_MS = 1000
+"""Stores may round a modification time down to a whole second, so this is added to be on the safe side."""
 
 
 class Objects(Protocol):
@@ -60,7 +71,8 @@ class ObjectTimes:
     """What one leader knows about the times of a partition's oldest objects and pages."""
 
     def __init__(self, manifest: Manifest) -> None:
-        # The records below this offset were appended before this time.
+        # The end and the write time of the first manifest that this leader saw. All records below that offset were
+        # appended before that time.
         self._first_end_offset = manifest.end_offset
         self._first_written_ms = manifest.written_at_ms
         # The times that `read` has learned for the parts whose names have none.
@@ -100,7 +112,7 @@ class ObjectTimes:
                 if part is None:
                     break
                 self._forget_below(remote.manifest.log_start)
-                has_expired = await self._learn(remote, part, cutoff_ms, read_slots)
+                has_expired = await self._learn_time(remote, part, cutoff_ms, read_slots)
                 if not has_expired:
                     break
         except RemoteError as error:
@@ -113,7 +125,7 @@ class ObjectTimes:
             part: time_ms for part, time_ms in self._times_ms.items() if part.end_offset > log_start
         }
 
-    async def _learn(
+    async def _learn_time(
         self, remote: Objects, part: Part, cutoff_ms: int, read_slots: asyncio.Semaphore
     ) -> bool:
         """Find and remember a part's time, and return whether it is before `cutoff_ms`.
@@ -123,32 +135,37 @@ class ObjectTimes:
         newest_ms = self.newest_ms(part)
         if newest_ms != NO_TIMESTAMP:
             return newest_ms < cutoff_ms
-        # This time is the last resort, because every new leader writes a manifest, so each election postpones it.
+        # A manifest is always written after its records, so its time is a safe substitute. Use the earliest known
+        # manifest that has the part. It is the last resort, because every new leader writes a manifest, so each election
+        # would postpone the expiry.
         is_in_first_manifest = part.end_offset <= self._first_end_offset
-        manifest_ms = self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms
+        fallback_ms = self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms
         try:
             if isinstance(part, Entry):
                 async with read_slots:
-                    newest_ms = await _read_object(remote, part, manifest_ms)
+                    newest_ms = await _read_object(remote, part, fallback_ms)
             else:
                 entries = await remote.entries_of(part)
                 for entry in entries:
-                    has_expired = await self._learn(remote, entry, cutoff_ms, read_slots)
+                    has_expired = await self._learn_time(remote, entry, cutoff_ms, read_slots)
                     if not has_expired:
-                        return False  # retention replaces the page with its entries
+                        # The page as a whole stays, and needs no time of its own. To delete its expired entries,
+                        # retention replaces the page with its entries, whose times are now known.
+                        return False
                 newest_ms = max(map(self.newest_ms, entries))
         except RemoteCorrupt as error:
             if isinstance(error, RemoteGone) and not remote.is_lost(part.end_offset - 1):
                 raise  # a repair may bring back records that are newer than their headers
             newest_ms = max(part.max_timestamp, 0)
-            # The intact blocks of a damaged object stay readable, whereas a missing object has no records to protect.
+            # A damaged object may still have readable records, so it ages from the time when it was written. A missing
+            # object raises RemoteGone here. It has no records to protect, so the time from its headers is enough.
             with suppress(RemoteGone):
-                newest_ms = max(newest_ms, await _written_ms(remote, part, manifest_ms))
+                newest_ms = max(newest_ms, await _written_ms(remote, part, fallback_ms))
         self._times_ms[part] = newest_ms
         return newest_ms < cutoff_ms
 
 
-async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
+async def _read_object(remote: Objects, entry: Entry, fallback_ms: int) -> int:
     """Return the time from which an object ages. Raises RemoteError."""
     newest_ms = max(entry.max_timestamp, 0)
     pacer = Pacer(_BATCHES_PER_TURN)
@@ -161,14 +178,14 @@ async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
             has_unknown_time |= batch_ms < 0
         await pacer.advance()
     if has_unknown_time:
-        return max(newest_ms, await _written_ms(remote, entry, manifest_ms))
+        return max(newest_ms, await _written_ms(remote, entry, fallback_ms))
     return newest_ms
 
 
-async def _written_ms(remote: Objects, part: Part, manifest_ms: int) -> int:
+async def _written_ms(remote: Objects, part: Part, fallback_ms: int) -> int:
     """Return a time no earlier than the append of a part's records. Raises RemoteError."""
     modified_ms = await remote.modified_ms(part)
-    return manifest_ms if modified_ms is None else modified_ms + _MODIFIED_RESOLUTION_MS
+    return fallback_ms if modified_ms is None else modified_ms + _MODIFIED_RESOLUTION_MS
 
 
 def _is_tiny(header: BatchHeader) -> bool:

@@ -1,18 +1,22 @@
-"""Writes snapshots of committed group offsets to the bucket, so that a restore can load them (invariant 6).
+"""Writes snapshots of committed group offsets to the bucket, so that consumers can resume after a restore.
 
-The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
+The internal topic `__consumer_offsets` is not uploaded like other topics. Instead, the leader of each of its partitions
+periodically stores the current offsets as one object, a *snapshot*. The start offsets of share groups are saved in the
+same way, from the partitions of `__share_group_state`. A *slot* is a partition of one of these topics that this broker
+leads, together with the coordinator that holds its state in memory.
 
-A *slot* is a partition of one of these topics that this broker leads, together with its coordinator. A slot is snapshotted
-when its offsets have changed and the interval has elapsed. A failed write is retried later under a higher sequence. Older
-snapshots are collected periodically, unless they have commits that the log has lost.
+`OffsetSnapshots` decides when to write:
 
-A snapshot captures one instant, but is encoded in slices of 2 ms while commits continue. A commit never waits for it,
-and at most pays for a copy of its group. Only one snapshot is in progress at a time, so memory is limited to twice the
-largest partition of `__consumer_offsets`.
+- A slot gets a snapshot when its offsets have changed and the configured interval has elapsed.
+- The first snapshot of a leader epoch is always written unless the partition is empty. The previous leader may have
+  accepted commits after its last snapshot, or that snapshot may have been lost. After an election it is written within
+  `TAKEOVER_S`, so that frequent elections do not keep restarting the interval.
+- A failed write is retried later under a higher sequence number.
+- Older snapshots are *collected*, which means deleted, periodically, unless they have commits that the log has lost.
 
-The first snapshot of an epoch is always written unless the partition is empty, because the previous leader may have
-accepted commits after its last snapshot, or that snapshot may have been lost. After an election it is written within
-`TAKEOVER_S`, so that elections do not keep restarting the interval.
+`Capture` produces the bytes. It fixes the offsets of one instant, and then encodes them in steps of `SLICE_S` while
+commits continue. A commit never waits for it, and at most pays for a copy of its group. Only one snapshot is in progress
+at a time, so memory is limited to twice the largest partition of `__consumer_offsets`.
 """
 
 from __future__ import annotations
@@ -62,6 +66,7 @@ OffsetsSlot: TypeAlias = "Slot[GroupShard] | Slot[ShareShard]"
 _TopicOffsets: TypeAlias = "tuple[str, str, Mapping[int, CommittedOffset | None]]"
 
 SLICE_S = 0.002
+"""How long the encoding works before it lets other tasks run."""
 COLLECT_EVERY = 10
 """A leader collects older snapshots after its first snapshot, and then once in this many."""
 TAKEOVER_S = 5.0
@@ -69,12 +74,16 @@ TAKEOVER_S = 5.0
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 REPORT_AFTER_FAILURES = 4
+"""After this many failed writes in a row, the failure is reported as a problem of the partition and not only logged."""
 _PROBLEM_KEY = "offsets snapshot"
 _SORT_RUN_LENGTH = 4096
+"""The number of group ids that are sorted in one step."""
 _PAUSE_EVERY = 256
+"""The conversion of share partitions offers a pause at least once in this many."""
 # The format cannot store a larger partition number. See `_as_committed`.
 _MAX_PARTITION = (1 << 31) - 1
 _NOT_WRITTEN = -1
+"""The value of `written_changes` while this leader has no usable snapshot of the slot in the bucket."""
 
 
 @dataclass(slots=True)
@@ -87,7 +96,7 @@ class _Progress:
     """The wait after the next snapshot. It is shorter once, so that a broker's partitions are not all due together."""
     backoff: Backoff
     written_changes: int = _NOT_WRITTEN
-    """The coordinator's `offset_changes` at the last stored snapshot."""
+    """The coordinator's `offset_changes`, a counter of its changes, at the last stored snapshot, or `_NOT_WRITTEN`."""
     digest: int = 0
     """The flush digest of that snapshot."""
     key: str = ""
@@ -102,6 +111,7 @@ class _Progress:
     """Whether the older snapshots are deleted after the next write."""
     has_logged_invalid_offsets: bool = False
     has_logged_loss: bool = False
+    """This flag and the previous one limit their warnings to one for each slot."""
 
     @property
     def is_failing(self) -> bool:
@@ -214,7 +224,7 @@ class OffsetSnapshots:
             try:
                 await self._write(slot, progress)
             except ObjectStoreError as error:
-                delay_s = self._defer(progress)
+                delay_s = self._schedule_retry(progress)
                 if progress.failures_in_a_row == REPORT_AFTER_FAILURES:
                     cause = f"the snapshot of group offsets cannot be written: {error}"
                     self._problems.report(Kind.UPLOADS_FAILING, cause, _id_of(slot), key=_PROBLEM_KEY)
@@ -225,10 +235,10 @@ class OffsetSnapshots:
                     error,
                 )
             except Exception:
-                self._defer(progress)
+                self._schedule_retry(progress)
                 logger.exception("%r: cannot write the offsets snapshot", slot.partition)
 
-    def _defer(self, progress: _Progress) -> float:
+    def _schedule_retry(self, progress: _Progress) -> float:
         """Count a failed write, schedule its retry, and return the delay."""
         self.failures += 1
         progress.failures_in_a_row += 1
@@ -256,7 +266,7 @@ class OffsetSnapshots:
                 await self._write(slot, progress)
 
     def _track_slots(self) -> None:
-        """Track added, removed and changed slots."""
+        """Make `_progress` match the slots that this broker may write, and note since when each has had unsaved changes."""
         now = self._clock.monotonic()
         former, self._progress = self._progress, {}
         for slot in self._slots():
@@ -272,6 +282,11 @@ class OffsetSnapshots:
                 progress.stale_since = now
 
     def _schedule_first(self, slot: OffsetsSlot, now: float) -> _Progress:
+        """Return the schedule of a new slot.
+
+        A random fraction spreads a broker's slots over the interval. A slot that has inherited records from an earlier
+        leader needs its first snapshot soon, so the fraction then also shortens the wait for its second snapshot.
+        """
         fraction, leadership = self._rng.uniform(0.1, 1.0), slot.partition.leadership
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         has_earlier_records = leadership is not None and leadership.epoch_start > 0
@@ -280,10 +295,11 @@ class OffsetSnapshots:
         return _Progress(now + fraction * self._interval_s, self._interval_s, backoff)
 
     def _may_write(self, slot: OffsetsSlot) -> bool:
-        """Whether this incarnation leads the slot in an epoch of its own and has its complete state.
+        """Return whether this broker may write the slot's snapshots now.
 
-        A broker that resumed an epoch does not know which names were used in it. An aligning leader must first read the
-        newest snapshot.
+        The coordinator must have loaded its complete state. The leader epoch must have been assigned to this run of the
+        broker, because a restarted broker does not know which names it has already used in an epoch. The partition must
+        not be `recovering`, because its leader must then read the newest snapshot before it replaces that snapshot.
         """
         leadership = slot.partition.leadership
         return (
@@ -318,9 +334,9 @@ class OffsetSnapshots:
             progress.due_at = self._clock.monotonic() + progress.next_interval_s
             progress.next_interval_s = self._interval_s
             if progress.is_collection_due:
-                await self._collect(slot, progress, keys, name)
+                await self._delete_older_snapshots(slot, progress, keys, name)
 
-    async def _collect(
+    async def _delete_older_snapshots(
         self, slot: OffsetsSlot, progress: _Progress, keys: PartitionKeys, name: OffsetsName
     ) -> None:
         """Delete the snapshots before `name`, except those with commits that an election has lost."""
@@ -334,7 +350,9 @@ class OffsetSnapshots:
             _, end_offset = epochs.end_offset(epoch, log_end)
             return end_offset
 
-        # Share state is loaded from its snapshot after a loss, so that snapshot is not needed afterwards.
+        # Group offsets that an election has lost are not loaded automatically, so their snapshot is kept for the
+        # administrator, and `epoch_end` serves to recognize it. Share state is loaded from its snapshot after a loss, so
+        # none of its older snapshots needs to be kept.
         is_share_state = slot.partition.topic == SHARE_GROUP_STATE
         outranked = partial(self._ownership.note_outranked, keys.topic_id, keys.partition, name.leader_epoch)
         try:
@@ -376,7 +394,11 @@ class Encoded(NamedTuple):
 
 
 class Capture:
-    """A slot's offsets and their log position at one instant. The reader's next capture of the slot invalidates it."""
+    """A slot's offsets and their log position at one instant, which can be encoded while commits continue.
+
+    `reader` names the purpose of the capture. A slot supports one capture for each reader at a time, so the next capture
+    with the same `reader` invalidates this one.
+    """
 
     def __init__(self, slot: OffsetsSlot, reader: str) -> None:
         self._partition = slot.partition.index
@@ -411,6 +433,7 @@ def _id_of(slot: OffsetsSlot) -> PartitionId:
 
 
 def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:
+    """Return whether a slot needs a snapshot. Without a stored one, every partition that has ever had a record does."""
     if progress.written_changes == _NOT_WRITTEN:
         return slot.partition.log.end_offset > 0
     return slot.machine.offset_changes != progress.written_changes

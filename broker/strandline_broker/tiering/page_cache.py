@@ -1,4 +1,9 @@
-"""A cache for decoded objects of the bucket. Concurrent requests for the same key share one load."""
+"""An in-memory cache for objects of the bucket that are expensive to fetch and decode.
+
+`bucket_log.BucketReader` uses it for manifest pages, the objects that list a partition's older segments. Many consumers
+may need the same page at the same moment, so concurrent requests for one key share a single load. Objects in the bucket
+are immutable, so a cached value never becomes stale, and leaves the cache only to make room.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +18,27 @@ V = TypeVar("V")
 
 
 class BucketCache(Generic[V]):
-    """An LRU cache with one load per key. Callers must limit the number of concurrent loads."""
+    """A cache that evicts the least recently used values when their total size exceeds `max_bytes`.
+
+    The newest value always stays, even if it alone is larger. Loads in progress do not count towards the size, so callers
+    must limit how many different keys they request at once.
+    """
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         # The value and the size for each key. The least recently used key comes first.
         self._entries: OrderedDict[str, tuple[V, int]] = OrderedDict()
+        # The loads in progress. The first caller for a key runs the load, and later callers wait for its future.
         self._loading: dict[str, asyncio.Future[V]] = {}
         self.cached_bytes = 0
         self.hits = 0
 
     async def get(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
-        """Return the cached value, or call `load` for the value and its size. Errors from `load` propagate."""
+        """Return the value for `key`, from the cache, from another caller's running load, or by calling `load`.
+
+        `load` returns the value and its size in bytes. If it raises an error, every caller that shares the load gets that
+        error, and nothing is cached.
+        """
         while True:
             entry = self._entries.get(key)
             if entry is not None:
@@ -36,6 +50,7 @@ class BucketCache(Generic[V]):
             if loading is None:
                 return await self._load(key, load)
             try:
+                # Without the shield, cancelling this caller would cancel the future that the other callers share.
                 return await asyncio.shield(loading)
             except asyncio.CancelledError:
                 if not loading.cancelled():

@@ -1,5 +1,6 @@
 """Decides whether a cluster that owns its bucket may also remove objects from it (design 11.7).
 
+A cluster proves that it owns its bucket with the *stamp*, a counter that it keeps in both its ClusterState and the bucket.
 A clone that starts with the bucket's newest stamp cannot tell itself from a cluster that has restarted, so it takes the
 bucket. The original may still be running, and the bucket has the only copy of its offloaded records. Two rules keep them:
 
@@ -7,7 +8,8 @@ bucket. The original may still be running, and the bucket has the only copy of i
   removes nothing while another cluster's contest exists.
 - After all brokers were down, the owner removes nothing for `WAIT_S`, so that an original has time to write its contest.
 
-Uploads, manifests and new log start offsets do not wait. `stamps.BucketStamps` lists and writes the objects, and
+Only the removal of objects waits. Uploads, manifests and new log start offsets do not.
+`stamps.BucketStamps` lists and writes the objects, and
 `gate.BucketGate` applies the decision to every deletion.
 """
 
@@ -29,30 +31,41 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 WAIT_S: Final = 90.0
-"""Three times the interval at which a running original lists the stamps."""
+"""Three times the interval at which a running original lists the stamps, which is how it notices that it lost the bucket.
+"""
 _LEASE_POLL_INTERVAL_S: Final = 1.0
 
 
 def contest_of(incident: str) -> str:
-    """Return the token of the contest that a displaced cluster writes in an incident."""
+    """Return the token that names the contest of an incident.
+
+    An *incident* is a cluster's record that it has lost the bucket. All its brokers derive the same token from the
+    incident's id, so together they write only one contest.
+    """
     return f"{zlib.crc32(incident.encode()):08x}"
 
 
 def incident_of(contest: str) -> str:
-    """Return the incident by which an administrator dismisses another cluster's contest."""
+    """Return the id that an administrator accepts in an annotation of the Cluster to dismiss another cluster's contest."""
     return f"contest-{contest}"
 
 
 class RemovalWait:
-    """One broker's wait for a contest. Only a listing ends it, so no contest from that time is missed."""
+    """Tracks one broker's wait for a contest, and the contests that the broker has seen.
+
+    `begin` starts the wait, and the caller passes every listing of the stamps to `note_listing`. The passing of `WAIT_S`
+    alone does not end the wait, because a contest may have been written since the last listing. The wait ends with the
+    first listing that begins after that time.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         # A listing that begins at or after this time ends the wait.
         self._due_at = math.inf
-        # When the listing behind `contests` began.
+        # When the listing that produced `contests` began.
         self._listed_at = -math.inf
         self.is_over = False
+        """Whether the wait has ended. Objects may then be removed, unless a contest prevents it."""
         self.contests: tuple[str, ...] = ()
         """The tokens of the contests in the bucket, which may include this cluster's own."""
 
@@ -90,9 +103,11 @@ class RemovalWait:
 
 
 async def await_waited_peer(view: ClusterView, wait: RemovalWait) -> None:
-    """Return when a running broker has finished its wait, or when `wait` is over. The view must be fresh.
+    """Return when another broker of this cluster has finished its wait, or when this broker's own `wait` is over.
 
-    A clone's store has copies of the original's Leases. Only a Lease that changes proves that its broker runs here.
+    A broker that restarts in a running cluster need not wait again, so brokers announce the end of their wait in their
+    Leases. A clone's store has copies of the original's Leases, including that announcement. A Lease therefore counts
+    only after it has been renewed, which proves that its broker runs in this cluster. The view must be fresh at the call.
     """
     renewals_at_start = {_renewal(lease) for lease in view.leases.values()}
     while not wait.is_over:

@@ -1,14 +1,23 @@
 """Repairs the damaged and missing objects of one partition from any good copy (design 7.9).
 
+A bucket can lose or damage an object after it has accepted it, while replicas may still have the same records on their
+volumes. Each archiver has a `BucketRepair`, to which `BucketScrub` passes the unusable objects that it finds:
+
     found ──▶ every replica keeps the records ──┬── the leader has them ─────▶ uploaded under a new key and manifest
                                                 ├── an in-sync follower has them ──▶ that follower becomes the leader
                                                 └── no replica has them ─────▶ reported as lost
 
-`BucketScrub` finds the damage. A *hold* is a range of offsets that every replica keeps on its volume in spite of local
-retention. A new leader inherits the holds of its predecessor, until it has verified their objects.
+The module uses these terms:
 
-All decisions are level-triggered, so a lost range is still repaired if a replica that has it returns. The protocol treats a
-replaced object as garbage, so a damaged copy stays until the manifest with its replacement is confirmed.
+- The *manifest* lists the uploaded records as *parts*. A part is an *entry*, which names a segment object, or a *page*,
+  which is an object with older entries. The *draft* is the content of the next manifest.
+- A *hold* is a range of offsets that every replica keeps on its volume in spite of local retention. A new leader inherits
+  the holds of its predecessor, until it has verified their objects.
+- A *review* compares the known damage with the newest manifest, forgets what has been replaced, and takes the next step.
+
+Every review decides again from the current state, so a lost range is still repaired if a replica that has it returns. A
+replaced object is deleted like any other that the manifest no longer lists, so the damaged copy stays until the manifest
+with its replacement is safely stored.
 """
 
 from __future__ import annotations
@@ -46,7 +55,7 @@ LOST_REVIEW_INTERVAL_S = 30.0
 FOLLOWER_REPORT_S = 10.0
 """How long the leader waits for in-sync followers to report their local start. Earlier versions never report it."""
 MAX_HOLDS = 16
-"""The number of ranges that followers receive. The first one extends over all earlier damage."""
+"""The most holds that followers receive. If there are more, the oldest ones are merged into a single range."""
 MAX_LOGGED = 3
 """The number of damaged objects, and of lost ranges, that are logged at a time."""
 _SWITCH_UPLOADS_ON = (
@@ -62,6 +71,7 @@ class Damage:
     problem: str
     """Why the object is unusable. It is empty if the object is missing."""
     found_at: float
+    """When the damage was found, in monotonic seconds."""
     listed_in: Name | None = None
     """The manifest's part that was last seen to reference the object: the object's own entry, or a page."""
     is_rebuildable: bool = True
@@ -75,7 +85,7 @@ class BucketRepair:
         self._archiver = archiver
         self._partition = archiver.partition
         self._keys = archiver.keys
-        self._id = (archiver.keys.topic_id, archiver.keys.partition)
+        self._partition_id = (archiver.keys.topic_id, archiver.keys.partition)
         self._review_at = 0.0
         self._is_reviewing = False
         self._inherited_holds = archiver.tier.guard.holds
@@ -105,7 +115,11 @@ class BucketRepair:
             self.review_soon()
 
     def drop_inherited_holds(self, checked: range) -> None:
-        """Stop holding the beginning of the inherited ranges that start in `checked`, whose objects were verified."""
+        """Release the part of the previous leader's holds that this leader has verified.
+
+        A hold that starts within `checked` shrinks to its part after `checked`. For example, verifying the offsets 0 to
+        149 turns the hold (100, 200) into (150, 200). Damage that the verification has found keeps its own hold.
+        """
         remaining: list[tuple[int, int]] = []
         for start, end in self._inherited_holds:
             unchecked_from = checked.stop if start in checked else start
@@ -120,10 +134,11 @@ class BucketRepair:
         state = f"is damaged ({damage.problem})" if damage.problem else "is missing from the bucket"
         return f"{part.key(self._keys)}, with records {part.start_offset} to {part.end_offset - 1}, {state}"
 
-    def _sorted(self) -> list[Damage]:
+    def _damage_by_offset(self) -> list[Damage]:
         return sorted(self.damage.values(), key=lambda damage: damage.part.start_offset)
 
     def _publish_holds(self) -> None:
+        """Tell the replicas which offsets to keep: those of all known damage, and the inherited holds."""
         damaged = [(damage.part.start_offset, damage.part.end_offset) for damage in self.damage.values()]
         ranges = sorted({*damaged, *self._inherited_holds})
         if len(ranges) > MAX_HOLDS:
@@ -138,7 +153,10 @@ class BucketRepair:
     # -- claims and manifests ------------------------------------------------------------------------------------------
 
     def restore_metadata(self, event: MetadataLost, problem: str) -> None:
-        """Write the claim or the manifest again."""
+        """Have the archiver write a missing or damaged manifest or claim again, if it may write.
+
+        A *claim* is the empty object with which a leader announces its epoch. Neither object needs records from a volume.
+        """
         if self._archiver.state.may_write:
             logger.error("%r: %s; writing it again", self._partition, problem)
             self._replaced_metadata[type(event.name)] = problem
@@ -186,10 +204,14 @@ class BucketRepair:
         if archiver.has_ended or self._partition.log.failed or self._partition.alignment is Alignment.LOG:
             return
         self._publish_holds()
-        self._act()
+        self._take_next_step()
 
     async def _drop_replaced(self, manifest: Manifest) -> None:
-        """Forget the objects that the manifest no longer references. Raises ObjectStoreError, FormatError."""
+        """Forget the damaged objects that the manifest no longer references. Raises ObjectStoreError, FormatError.
+
+        If such an object's records are still retained, another object has replaced it, which is reported as a repair. For
+        an object that is still referenced, this updates `Damage.listed_in`, because its entry may have moved into a page.
+        """
         for name, damage in list(self.damage.items()):
             damaged = damage.part
             offset = max(damaged.start_offset, manifest.log_start)
@@ -214,17 +236,21 @@ class BucketRepair:
     def record_repair(self, problem: str) -> None:
         """Report that the stored manifest no longer depends on the object that `problem` describes."""
         logger.warning("%r: repaired: %s", self._partition, problem)
-        self._archiver.problems.record_repair(self._id, Tier.BUCKET, f"replaced because {problem}")
+        self._archiver.problems.record_repair(self._partition_id, Tier.BUCKET, f"replaced because {problem}")
 
-    def _act(self) -> None:
-        """Start one repair or ask for another leader, and report what is lost."""
+    def _take_next_step(self) -> None:
+        """Decide for each damaged object who can repair it, report the records that are lost, and start one action.
+
+        The leader first repairs what it can itself, oldest first. Only when nothing of that is left does it hand the
+        leadership to a follower that has records which the leader lacks.
+        """
         archiver, tier = self._archiver, self._archiver.tier
         assert archiver.state.published is not None
         log_start = archiver.state.published.log_start
         successor: int | None = None
         repairable: list[Damage] = []
         lost: list[Loss] = []
-        for damage in self._sorted():
+        for damage in self._damage_by_offset():
             part = damage.part
             start = max(part.start_offset, log_start)
             repairable_from = self._repairable_from(damage, start)
@@ -239,15 +265,19 @@ class BucketRepair:
             if start < lost_end and not self._awaits_reports(damage):
                 lost.append(Loss(start, lost_end, part.key(self._keys), 1, damage.problem))
         self._set_losses(merged(lost))
-        self._report()
+        self._report_damage()
         tier.successor = None if repairable else successor
         if repairable:
-            self._start(repairable[0])
+            self._start_repair(repairable[0])
         elif successor is not None:
             self._partition.request_store_update()
 
     def _needs_rewrite(self, part: Part) -> bool:
-        """Whether the cleaner may have changed the records, so that they cannot be replaced on their own (design 7.5)."""
+        """Return whether the part can be repaired only by a *rewrite*, a new upload of the log from some offset on.
+
+        The cleaner may have removed some of the part's records locally, because later records supersede them. Replacing
+        this part alone could leave the bucket with neither the old nor the new value of a key (design 7.5).
+        """
         log, draft = self._partition.log, self._archiver.state.draft
         assert draft is not None
         is_local = part.end_offset > log.start_offset
@@ -293,7 +323,8 @@ class BucketRepair:
         starts = self._archiver.tier.follower_starts
         return any(broker_id not in starts for broker_id in self._in_sync_followers())
 
-    def _start(self, damage: Damage) -> None:
+    def _start_repair(self, damage: Damage) -> None:
+        """Ask the archiver to replace a damaged object, unless it is busy with another change of the manifest."""
         archiver, state = self._archiver, self._archiver.state
         assert state.draft is not None
         # The draft may already have the replacement. The review after its manifest shows what is left.
@@ -308,17 +339,20 @@ class BucketRepair:
 
     # -- reports -------------------------------------------------------------------------------------------------------
 
-    def _report(self) -> None:
+    def _report_damage(self) -> None:
+        """Report the oldest damage that still awaits a repair. If there is none, clear the report and review less often."""
         problems = self._archiver.problems
         # Lost records have their own condition. Volumes hold the newest records, so only later damage can be repaired.
         lost_until = self.losses[-1].end_offset if self.losses else 0
-        pending = [damage for damage in self._sorted() if damage.part.end_offset > lost_until]
+        pending = [damage for damage in self._damage_by_offset() if damage.part.end_offset > lost_until]
         if pending:
             awaits_uploads = self._needs_rewrite(pending[0].part) and not self._archiver.should_copy
             next_step = _SWITCH_UPLOADS_ON if awaits_uploads else ""
-            problems.report(Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._id, next_step=next_step)
+            problems.report(
+                Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._partition_id, next_step=next_step
+            )
         else:
-            problems.clear(Kind.OBJECT_DAMAGED, self._id)
+            problems.clear(Kind.OBJECT_DAMAGED, self._partition_id)
             self._review_at += LOST_REVIEW_INTERVAL_S
 
     def manifest_changed(self, manifest: Manifest) -> None:
@@ -340,7 +374,7 @@ class BucketRepair:
         new_losses = [loss for loss in losses if loss.end_offset not in known_ends]
         for loss in new_losses[:MAX_LOGGED]:
             what = f"records {loss.start_offset} to {loss.end_offset - 1}"
-            archiver.problems.record_loss(self._id, Tier.BUCKET, f"{what}: {loss.cause}")
+            archiver.problems.record_loss(self._partition_id, Tier.BUCKET, f"{what}: {loss.cause}")
             logger.error(
                 "%r: %s are lost, because no in-sync replica has them and %s; restore the objects, or delete the "
                 "records below %d",
@@ -363,7 +397,7 @@ class BucketRepair:
                 replacements = new_entries
                 old_objects = (part,)
             else:
-                old_entries, new_entries = await self._entries_for(part)
+                old_entries, new_entries = await self._old_and_new_entries(part)
                 uploader, epoch = self._archiver.uploader, self._archiver.leader_epoch
                 new_page = await store_page(uploader.store, self._keys, new_entries, epoch, uploader.new_id())
                 replacements = (new_page,)
@@ -371,10 +405,11 @@ class BucketRepair:
         except (RemoteError, KafkaError, ObjectStoreError, FormatError) as error:
             return Failed(effect), error
         kept_names = {entry.name for entry in new_entries}
+        # An object with an `origin` lies under another cluster's prefix, so this cluster must not delete it.
         obsolete = tuple(old.name for old in old_objects if not old.origin and old.name not in kept_names)
         return Repaired(effect, replacements, obsolete), None
 
-    async def _entries_for(self, page: PageRef) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
+    async def _old_and_new_entries(self, page: PageRef) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
         """Return the entries of a page as far as they are known, and the entries of its replacement."""
         damage = self.damage.get(page.name)
         if damage is None:
@@ -404,7 +439,8 @@ class BucketRepair:
         entries = await find_entries(store, self._keys, records, epochs, dropped)
         if not entries or entries[-1].end_offset != page.end_offset:
             return ()
-        # The totals of a page identify its objects, which matters if a compacted log was uploaded several times.
+        # A compacted log may have been uploaded several times, so different sets of objects can cover the same offsets.
+        # The manifest has the total size of the page's objects, which shows whether these are the right ones.
         has_same_size = sum(entry.object_bytes for entry in entries) == page.object_bytes
         if log.compaction.superseded_below and not has_same_size:
             return ()

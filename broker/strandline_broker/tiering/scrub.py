@@ -1,10 +1,21 @@
 """Finds the damaged and missing objects of one partition, and passes them to `BucketRepair` (design 7.9).
 
+A bucket can lose or damage an object after it has accepted it. A repair is possible only while some replica still has the
+records, so the leader looks for damage early, and once more before the local copies are deleted. It has three checks:
+
 | check | when | what it reads |
 |---|---|---|
 | listing | at each scrub and flush, and while objects seem or are missing | the keys, the manifest and its pages |
 | last check | before local retention deletes records | their objects, or only the footers if the store checked them |
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
+
+The *manifest* lists the uploaded records as *parts*. A part is an *entry*, which names a segment object, or a *page*,
+which is an object with older entries. A *hold* is a range of offsets that every replica keeps on its volume because its
+objects are unusable. A *successor* is a leader of a later epoch. It may delete objects that this leader's manifest still
+lists, so a missing object counts as damage only if the bucket shows no successor.
+
+The archiver's own periodic *scrub* deletes the objects that no manifest references. It passes its listing through
+`examine` first, so that the same listing also reveals missing objects.
 """
 
 from __future__ import annotations
@@ -39,10 +50,13 @@ LOSSES_INTERVAL_S = 30.0
 LOSSES_RECHECK_S = 300.0
 """Additional delay before checking whether lost objects have been put back."""
 RETRY_S = 5.0
+"""The pause before a check that failed or could not finish is repeated."""
 FRESH_S = 3.0
 """An object that was verified this recently by its upload needs no last check."""
 _MAX_FRESH = 64
+"""The number of recent uploads that are remembered for `FRESH_S`."""
 _MAX_SUSPECTS = 64
+"""The most ranges that wait to be read in full. While there are this many, further failed reads add none."""
 _READS = 2
 """An object is damaged only if this many reads fail, because a response can be damaged in transit."""
 _MISSING: Final = ""
@@ -68,7 +82,7 @@ class BucketScrub:
         self._keys = archiver.keys
         self._store = archiver.uploader.store
         # Whether `_check_objects` is running, and the earliest time at which it may start again.
-        self._is_busy = False
+        self._is_checking = False
         self._retry_at = 0.0
         self._next_listing_at = 0.0
         # When the most recent uploads ended, oldest first.
@@ -104,12 +118,12 @@ class BucketScrub:
         if not (self._suspects or archiver.tier.wanted_check or self._repair.damage):
             return
         now = archiver.clock.monotonic()
-        if self._is_busy or now < self._retry_at or archiver.remote is None or archiver.has_ended:
+        if self._is_checking or now < self._retry_at or archiver.remote is None or archiver.has_ended:
             return
         if self._repair.losses and now >= self._next_listing_at + LOSSES_RECHECK_S:
             self.list_soon()
         if self._suspects or archiver.tier.wanted_check:
-            self._is_busy = True
+            self._is_checking = True
             archiver.spawn(self._check_objects())
 
     # -- listings ------------------------------------------------------------------------------------------------------
@@ -129,9 +143,11 @@ class BucketScrub:
         return bool(verified.names)
 
     async def examine(self, manifest: Manifest, listed: Listed) -> Listed:
-        """Compare a manifest with a later listing, and return the listing for the protocol's scrub.
+        """Report the objects of `manifest` that are missing from a later listing, and return the listing for the archiver.
 
-        The result is empty if the manifest could not be verified, because the scrub deletes objects on its word.
+        The archiver deletes the listed objects that the manifest does not reference. If the manifest could not be
+        verified, the returned listing therefore has no names, so that nothing is deleted. A listing that shows a
+        successor is returned unchanged.
         """
         archiver = self._archiver
         if RULES.shows_successor(listed.names, archiver.leader_epoch):
@@ -144,7 +160,7 @@ class BucketScrub:
                 if isinstance(part, PageRef):
                     pages[part.name] = await self._read_page(part)
             is_intact = await self._check_metadata(manifest, present)
-            await self._judge(manifest, present, pages)
+            await self._report_findings(manifest, present, pages)
         except ObjectStoreError as error:
             logger.warning("%r: the scrub cannot read the bucket: %s", archiver.partition, error)
             return Listed(listed.effect, ())
@@ -182,7 +198,7 @@ class BucketScrub:
             self._repair.restore_metadata(MetadataLost(manifest.name), problem)
         return not problem or archiver.state.published is not manifest
 
-    async def _judge(
+    async def _report_findings(
         self, manifest: Manifest, present: frozenset[Name], pages: dict[Name, tuple[Entry, ...] | str]
     ) -> None:
         """Report the unusable objects of a manifest, and forget those that were put back. Raises ObjectStoreError."""
@@ -197,6 +213,7 @@ class BucketScrub:
             if isinstance(part, PageRef):
                 usable.append(part.name)
             for entry in entries:
+                # An entry with an `origin` lies under another cluster's prefix, which the listing does not cover.
                 if not entry.origin and entry.name not in present:
                     unusable.append(_Unusable(part.name, entry, _MISSING))
                 elif entry.name in repair.damage:
@@ -205,9 +222,9 @@ class BucketScrub:
                     if problem is None:
                         usable.append(entry.name)
         repair.forget(usable)
-        await self._report(unusable)
+        await self._pass_to_repair(unusable)
 
-    async def _report(self, unusable: list[_Unusable]) -> None:
+    async def _pass_to_repair(self, unusable: list[_Unusable]) -> None:
         """Pass objects to the repair, unless their deletion was legitimate. Raises ObjectStoreError."""
         archiver = self._archiver
         if unusable and await archiver.bucket.has_successor():
@@ -215,7 +232,8 @@ class BucketScrub:
         published = archiver.state.published
         if archiver.has_ended or published is None:
             return
-        # Ignore the parts that were removed, replaced or unspilled meanwhile, because their deletion is legitimate too.
+        # The manifest may have changed during the check. A part may have expired or been replaced, or a page may have
+        # been dissolved into its entries. Such objects are deleted on purpose, so they are no damage.
         current_names = {part.name for part in published.parts}
         still_needed = [
             (part, problem)
@@ -228,6 +246,7 @@ class BucketScrub:
     # -- reads ---------------------------------------------------------------------------------------------------------
 
     async def _check_objects(self) -> None:
+        """Read the suspected ranges, and then do the last check up to `wanted_check`, for which retention waits."""
         archiver, tier = self._archiver, self._archiver.tier
         try:
             for start, end in list(self._suspects):
@@ -238,7 +257,7 @@ class BucketScrub:
             self._retry_at = archiver.clock.monotonic() + RETRY_S
             logger.info("%r: cannot verify objects, retrying: %s", archiver.partition, error)
         finally:
-            self._is_busy = False
+            self._is_checking = False
 
     async def _check_before_deletion(self, start: int, end: int) -> None:
         """Verify the objects of records that local retention wants to delete, and let every replica delete them."""
@@ -247,7 +266,7 @@ class BucketScrub:
         assert manifest is not None
         async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=False):
             if problem is not None:
-                await self._report([_Unusable(listed_in, part, problem)])
+                await self._pass_to_repair([_Unusable(listed_in, part, problem)])
             # Once the repair knows an unusable object, a hold protects its records, so the check may pass it.
             is_unprotected = problem is not None and part.name not in self._repair.damage
             if archiver.has_ended or is_unprotected:
@@ -260,10 +279,12 @@ class BucketScrub:
             self._retry_at = archiver.clock.monotonic() + RETRY_S
 
     async def _check_suspect(self, start: int, end: int) -> None:
-        """Read the remaining objects of a range in full, and then forget the range. Raises ObjectStoreError.
+        """Read the remaining objects of a suspected range in full, and then forget the range. Raises ObjectStoreError.
 
-        The range covers the whole volume if `tier-holds` was missing. Repairs and local retention therefore do not wait
-        for the end of the check, and a failed request does not restart it.
+        A replica that has lost its file `tier-holds` must assume that all its records are held, so the range can be very
+        long. After each intact object, the check therefore reports the damage so far, releases the holds up to there,
+        saves its position, and does a waiting last check. Repairs and local retention need not wait for the end, and a
+        failed request does not restart the check.
         """
         archiver, tier = self._archiver, self._archiver.tier
         manifest = archiver.state.published
@@ -291,7 +312,7 @@ class BucketScrub:
 
         Return False if the objects must be checked again, because the manifest or the leader has changed meanwhile.
         """
-        await self._report(unusable)
+        await self._pass_to_repair(unusable)
         are_all_held = all(item.part.name in self._repair.damage for item in unusable)
         if self._archiver.has_ended or not are_all_held:
             self._retry_at = self._archiver.clock.monotonic() + RETRY_S
@@ -321,13 +342,19 @@ class BucketScrub:
             start = part.end_offset
 
     async def _problem_of(self, entry: Entry, *, in_full: bool) -> str | None:
-        """Return an object's `Damage.problem`, or None if it is intact. Raises ObjectStoreError."""
+        """Return None if an object is intact, `_MISSING` if it does not exist, and otherwise a description of its damage.
+
+        With `in_full`, the whole object is always read. Without it, an object that was just uploaded is not read at all.
+        Only the footer is read if this leader uploaded the object and the store confirmed its checksum. Raises
+        ObjectStoreError.
+        """
         archiver = self._archiver
         uploaded_at = self._uploaded_at.get(entry.name)
         is_fresh = uploaded_at is not None and archiver.clock.monotonic() < uploaded_at + FRESH_S
         if is_fresh and not in_full:
             return None
-        # Another leader may have had an earlier version, which uploaded batches without verifying them.
+        # This leader verified the batches of its own uploads. Another leader may have run an earlier version that did
+        # not, so the batches of its objects are verified as well as the object's checksums.
         is_own = entry.name.leader_epoch == archiver.leader_epoch and archiver.state.may_write
         problem = ""
         for _ in range(_READS):

@@ -1,20 +1,27 @@
-"""Decides whether this cluster owns its bucket, by the bucket stamp (design 11.7).
+"""Detects that another copy of this cluster uses the same bucket, and decides which copy may write (design 11.7).
+
+A clone or a restored backup has the cluster id and the bucket of its original. Its volumes agree with its *store*, the
+Kubernetes objects of the cluster, so only the bucket can show that the copy is out of date.
 
 The *stamp* is a counter that brokers raise in ClusterState and then write to the bucket. A higher stamp in the bucket
 therefore comes from another copy of the cluster: the original of this backup, or a clone of this original. A *check*
-precedes a broker's first write, and any write after the stamp has stood for `STAMP_INTERVAL_S`:
+precedes a broker's first write, and any write once the stamp is older than `STAMP_INTERVAL_S`:
 
     list the stamps -> read ClusterState -> raise the stamp -> save the view -> write the stamp -> list again
 
-A newer bucket becomes an *incident* in ClusterState, which shuts the gate of every broker:
+The *view* is the broker's cache of the store, which the broker also saves on its volume. While the store is unavailable,
+the view's stamp stands in for the store's, so that uploads continue.
+
+A check that finds the bucket newer records an *incident* in ClusterState. That shuts the *gate* of every broker, which
+means that none of them writes to the bucket (`gate`). An administrator can accept the incident with an annotation. The
+brokers then do a *takeover*, in which they raise all leader epochs and the stamp above those in the bucket:
 
     no incident ──the bucket is newer──▶ incident ──accepted──▶ takeover ──all epochs raised──▶ no incident
                                          incident ──the store has the bucket's stamp again──▶ no incident
 
-Every broker also lists the stamps every `POLL_INTERVAL_S`. A cluster that finds itself displaced writes a contest, which
-stops the removals of the new owner (`removals`).
-
-While the store is unavailable, the view's stamp stands in for the store's, so that uploads continue (invariant 3).
+A cluster that loses the bucket while it is running is *displaced*. It writes a *contest*, an empty object that stops the
+new owner from removing objects (`removals`). Every broker lists the stamps and contests every `POLL_INTERVAL_S`, so that
+an idle cluster notices them too.
 
 This module sends the requests and collects the facts. `gate_state` decides what the facts permit.
 """
@@ -80,8 +87,8 @@ STAMP_INTERVAL_S: Final = 60.0
 """A backup is recognized as old if the cluster has written to the bucket at least this long after it."""
 RETRY_INTERVAL_S: Final = 2.0
 """How long a shut gate stays shut without another check."""
-_SHARE_S: Final = 0.1
-"""How long a failed request stands, so that the writers that waited for the check do not each repeat it."""
+_FAILURE_REUSE_S: Final = 0.1
+"""How long the error of a failed request is reused, so that the writers that waited for the check do not each repeat it."""
 POLL_INTERVAL_S: Final = 30.0
 """Interval between the listings of the stamps, and between the checks during an incident."""
 _LIST_RETRY_S: Final = 5.0
@@ -91,8 +98,10 @@ _STOP_TIMEOUT_S: Final = 1.0
 _RECENT_STAMPS: Final = 100
 """How many stamps below the view's a check lists. Old stamps accumulate while the bucket denies deletions."""
 _MAX_ATTEMPTS: Final = 5
+"""How often one check tries to bring the two stamps into agreement while other brokers keep changing them."""
 _MAX_ERROR_LENGTH: Final = 200
 _NEVER: Final = float("-inf")
+"""A monotonic time before all others. Assigning it makes the result of a check expire, or a new stamp due."""
 
 _NEWER: Final = "another copy of this cluster has written to the bucket"
 _BEHIND: Final = (
@@ -152,7 +161,7 @@ class BucketStamps(Ownership):
         self._clock = clock
         self._rng = rng
         # Only one check runs at a time. The count shows a waiting writer whether a check has begun since its request.
-        self._checking = asyncio.Lock()
+        self._check_lock = asyncio.Lock()
         self._checks_begun = 0
         # The error of the last check, or None if it passed, and the time until which that result is reused.
         self._failure: ObjectStoreError | None = None
@@ -174,15 +183,19 @@ class BucketStamps(Ownership):
         self._obsolete: list[BucketStamp] = []
         # The partitions, by topic id and index, whose leader epoch `run` must raise.
         self._outranked: dict[PartitionId, _Outranked] = {}
-        self._has_work = asyncio.Event()  # wakes `run`
+        # Wakes `run` when there may be an incident to handle, an epoch to raise or a stamp to delete. `run` clears the
+        # event before it starts to work, so that a request that arrives meanwhile is not lost.
+        self._has_work = asyncio.Event()
         self._wait = RemovalWait(clock)
-        self._wants_listing = asyncio.Event()  # wakes `_watch`
-        # The contest of the last incident in the view. A write-back of the store may drop it from ClusterState.
+        # Wakes `_watch` early, when a new listing could end the removal wait or clear away a dismissed contest.
+        self._wants_listing = asyncio.Event()
+        # The contest of this cluster's last incident. It is kept here too, because a recovery of the store may drop it
+        # from ClusterState, and the broker would then mistake its own contest for another cluster's.
         self._own_contest = ""
         self.rejects_writes = False
         """Whether the logs may lack records that the bucket has. Transaction markers and retention then wait too."""
         view.on_change(self._on_change)
-        self._publish()
+        self._update_rejection_and_reports()
 
     # -- for the writers; see `Ownership` --
 
@@ -241,7 +254,13 @@ class BucketStamps(Ownership):
     # -- checks --
 
     async def check_at_start(self) -> str:
-        """Return why the view must freeze, or an empty string. Another broker's view may have the bucket's stamp."""
+        """Compare the stamps when the broker starts. Return why the view must freeze, or an empty string if it need not.
+
+        A newer bucket is not recorded as an incident yet, because perhaps only the store was rolled back. Another
+        broker's saved view then has the bucket's stamp, and the store can be recovered from it while the views are
+        frozen. Producers are rejected meanwhile. If the bucket or the store does not respond in time, the broker starts
+        without the comparison.
+        """
         try:
             async with asyncio.timeout(STEP_TIMEOUT_S):
                 newest = await self._list_newest()
@@ -252,11 +271,15 @@ class BucketStamps(Ownership):
         if state is None or newest <= state.bucket_stamp or conflict_of(state).incident:
             return ""
         self._newer_at_start = newest
-        self._publish()
+        self._update_rejection_and_reports()
         return "the bucket has a newer stamp than the ClusterState"
 
     async def check_at_stop(self) -> None:
-        """Outdate all earlier backups, or record that a clone has taken the bucket while this cluster was running."""
+        """Run a last check that raises the stamp, so that every backup from before this stop is recognized as old.
+
+        If a clone has just taken the bucket, the check instead records that this cluster was still running at the time.
+        Otherwise the cluster would look like the old copy at its next start, and would reject producers.
+        """
         if not self._has_been_open or self._view.fresh_since is None:
             return
         self._raised_at = _NEVER
@@ -273,7 +296,7 @@ class BucketStamps(Ownership):
         """
         checks_before_call = self._checks_begun
         if recheck or self._has_result_expired:
-            async with self._checking:
+            async with self._check_lock:
                 # Another writer may have run a check while this one waited for the lock.
                 needs_recheck = recheck and self._checks_begun == checks_before_call
                 if needs_recheck or self._has_result_expired:
@@ -282,18 +305,22 @@ class BucketStamps(Ownership):
             raise self._failure.with_traceback(None)
 
     async def _run_check(self) -> None:
+        """Run a check, and store its outcome in `_failure` and `_valid_until`. The caller holds the lock."""
         self._checks_begun += 1
-        self._valid_until = _NEVER  # the caller may be cancelled
+        # If this task is cancelled during the check, the next writer must not rely on the previous result.
+        self._valid_until = _NEVER
         try:
             await self._check()
         except ObjectStoreError as error:
             self._failure = error
-            reuse_s = RETRY_INTERVAL_S if isinstance(error, GateShut) else _SHARE_S
+            reuse_s = RETRY_INTERVAL_S if isinstance(error, GateShut) else _FAILURE_REUSE_S
             self._valid_until = self._clock.monotonic() + reuse_s
         else:
             self._failure, self._has_been_open = None, True
             if self._obsolete and not self._outranked:
                 self._has_work.set()
+            # The result is valid until the next stamp is due. If the stamp is still due, this check could not raise it,
+            # for example without the store. Count from now in that case, or every write would run a check.
             since = self._clock.monotonic() if self._is_stamp_due else self._raised_at
             self._valid_until = since + STAMP_INTERVAL_S
 
@@ -311,10 +338,10 @@ class BucketStamps(Ownership):
         for _ in range(_MAX_ATTEMPTS):
             try:
                 state = await self._read_current_state()
-                await self._compare(state, newest)
+                await self._require_ownership(state, newest)
                 # The stamp rises only while both copies agree, so that an old store cannot overtake the bucket.
                 if newest == state.bucket_stamp and self._is_stamp_due and self._view.detects_rollbacks:
-                    state = await self._update(state, conflict_of(state), self._stamp_above(newest))
+                    state = await self._patch_state(state, conflict_of(state), self._stamp_above(newest))
             except Conflict:
                 continue  # another broker has changed the stamp or the incident
             except (StoreError, TimeoutError) as error:
@@ -333,7 +360,7 @@ class BucketStamps(Ownership):
                 return
         raise Unavailable("the bucket stamp keeps changing")
 
-    async def _compare(self, state: ClusterState, newest: BucketStamp) -> None:
+    async def _require_ownership(self, state: ClusterState, newest: BucketStamp) -> None:
         """Record or end an incident, and raise GateShut unless the broker may write. Also raises StoreError."""
         conflict = conflict_of(state)
         if newest > state.bucket_stamp or conflict.pending_epoch:
@@ -342,14 +369,14 @@ class BucketStamps(Ownership):
             if not conflict.incident:
                 conflict = conflict._replace(incident=f"bucket-{self._rng.getrandbits(32):08x}")
             conflict = conflict._replace(rejects_writes=started_behind)
-            state = await self._update(state, conflict)
+            state = await self._patch_state(state, conflict)
             is_displaced = not conflict.rejects_writes and not conflict.pending_epoch
             if is_displaced:
                 await self._write_contest(state)
             raise GateShut(_NEWER)
         if conflict.incident:
             # The store has the bucket's stamp again, which ends the incident.
-            await self._update(state, conflict._replace(incident="", rejects_writes=False))
+            await self._patch_state(state, conflict._replace(incident="", rejects_writes=False))
         if _is_recreated(state):
             raise GateShut(_RECREATED)
         if self._has_old_epochs:
@@ -450,7 +477,7 @@ class BucketStamps(Ownership):
         self._note_stamp(state.bucket_stamp)
         return state
 
-    async def _update(
+    async def _patch_state(
         self, state: ClusterState, conflict: BucketConflict, stamp: BucketStamp | None = None
     ) -> ClusterState:
         """Change the conflict, and the stamp if one is given. Raises Conflict, another StoreError, or TimeoutError."""
@@ -466,9 +493,11 @@ class BucketStamps(Ownership):
         return state
 
     def _stamp_above(self, stamp: BucketStamp, distance: int = 1) -> BucketStamp:
+        """Return a higher stamp with a new random token, so that two copies that reach the same number still differ."""
         return BucketStamp(stamp.number + distance, f"{self._rng.getrandbits(64):016x}")
 
     def _note_stamp(self, stamp: BucketStamp) -> None:
+        """Remember a stamp from the store. A higher one restarts this broker's interval, whichever broker has raised it."""
         if self._stamp is not None and stamp > self._stamp:
             self._stamp, self._raised_at = stamp, self._clock.monotonic()
 
@@ -485,7 +514,7 @@ class BucketStamps(Ownership):
         except ObjectStoreError as error:
             logger.warning("cannot stop the other cluster's removals from the bucket, retrying: %s", error)
             return
-        await self._update(state, conflict._replace(contest=self._own_contest))
+        await self._patch_state(state, conflict._replace(contest=self._own_contest))
 
     def _open_contests(self) -> list[str]:
         """Return the contests of other clusters that no administrator has dismissed."""
@@ -533,6 +562,7 @@ class BucketStamps(Ownership):
     # -- incidents --
 
     def _on_change(self, change: Change) -> None:
+        """Wake the background tasks and invalidate the last check, as far as a change of the view requires it."""
         if change.kind == CLUSTER and change.substantial:
             # An administrator may have accepted an incident or dismissed a contest.
             self._has_work.set()
@@ -552,7 +582,7 @@ class BucketStamps(Ownership):
                 self._has_old_epochs = True  # another broker may have finished a takeover
             self._tiering.store.forget_deferred()
             self._has_work.set()
-        self._publish()
+        self._update_rejection_and_reports()
 
     def start(self, tasks: Tasks, announce_wait_over: Callable[[], Awaitable[None]]) -> None:
         """Start the background work, which runs until `tasks` are cancelled. The view must be fresh."""
@@ -575,19 +605,20 @@ class BucketStamps(Ownership):
             self._has_work.clear()
             delay_s = POLL_INTERVAL_S
             try:
-                await self._work()
+                await self._do_pending_work()
                 backoff.reset()
             except GateShut:
                 delay_s = backoff.next_s()
             except (ObjectStoreError, StoreError, TimeoutError) as error:
                 delay_s = backoff.next_s()
                 logger.warning("cannot update the bucket stamp, retrying: %r", error)
-            self._publish()
+            self._update_rejection_and_reports()
             if self.rejects_writes and not self.is_shut:
                 delay_s = RETRY_INTERVAL_S  # no event announces that the leaders have compared their logs
             await wait_for_event(self._has_work, delay_s)
 
-    async def _work(self) -> None:
+    async def _do_pending_work(self) -> None:
+        """Continue an accepted takeover, run a check if one is needed, and then raise epochs and delete old stamps."""
         await self._take_over_if_accepted()
         if self.is_shut or self._outranked or self._has_old_epochs or not self._has_been_open:
             await self._check_if_due(recheck=self._has_been_open)
@@ -621,6 +652,7 @@ class BucketStamps(Ownership):
         return ""
 
     async def _raise_outranked_epochs(self) -> None:
+        """Raise the leader epochs that writers have requested through `note_outranked`."""
         for (topic_id, index), outranked in list(self._outranked.items()):
             topic = self._view.visible_or_hidden(topic_id)
             part = topic.partition_set(index) if topic is not None else None
@@ -630,7 +662,8 @@ class BucketStamps(Ownership):
             del self._outranked[topic_id, index]
 
     async def _delete_obsolete(self) -> None:
-        async with self._checking:  # the check that listed them may still shut the gate
+        """Delete the stamps below the newest one from the bucket, if the last check has passed."""
+        async with self._check_lock:  # the check that listed them may still shut the gate
             obsolete = self._obsolete if self._failure is None else []
         await delete_all(self._bucket, [stamp_key(self._tiering.cluster_id, *stamp) for stamp in obsolete])
         if len(obsolete) >= _RECENT_STAMPS // 2:
@@ -653,7 +686,7 @@ class BucketStamps(Ownership):
             if conflict_of(state) != conflict:
                 return
             conflict = conflict._replace(incident=incident, pending_epoch=epoch)
-            state = await self._update(state, conflict)
+            state = await self._patch_state(state, conflict)
         await takeover.raise_all_epochs(self._store, self._view.cluster_name, conflict.pending_epoch)
         await takeover.remove_foreign_tombstones(self._bucket, cluster_id, self._view)
         # The other cluster's store may be one stamp ahead of the bucket.
@@ -664,14 +697,14 @@ class BucketStamps(Ownership):
             contest=conflict.contest,
             was_displaced=conflict.contest == contest_of(conflict.incident),
         )
-        await self._update(state, finished, stamp)
+        await self._patch_state(state, finished, stamp)
         logger.warning(
             "this cluster has taken over its bucket in epoch %d, as %s accepts",
             conflict.pending_epoch,
             ANNOTATION_ACCEPT,
         )
 
-    def _publish(self) -> None:
+    def _update_rejection_and_reports(self) -> None:
         """Report the incident, and reject producers for as long as the logs may lack records of the bucket."""
         state = self._view.state
         conflict = conflict_of(state)

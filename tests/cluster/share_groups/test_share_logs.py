@@ -242,7 +242,7 @@ def test_a_group_waits_for_a_missing_object_and_reports_it(tmp_path, strategy, o
             leader = await tiered_trio.tiered(three, 40)
             partition = leader.partition(TOPIC, 0)
             remote = partition.tier.remote
-            key = remote._ref(await remote._entry(0)).key
+            key = remote._segment_ref(await remote._entry(0)).key
             backup = bucket.objects[key]
             await bucket.delete([key])
             async with three.client(leader) as client:  # a failed read starts the search for missing objects

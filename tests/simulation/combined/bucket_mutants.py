@@ -25,7 +25,7 @@ def _separate_verification() -> list[Patch]:
 
 def _no_repair() -> list[Patch]:
     return [
-        (BucketRepair, "_start", lambda self, damage: None),
+        (BucketRepair, "_start_repair", lambda self, damage: None),
         (PartitionTier, "hold", lambda self, ranges: None),
     ]
 
