@@ -1,19 +1,26 @@
-"""Decides which new replicas may copy records to this broker's volume (design section 6.11).
+"""Decides which new replicas may copy records to this broker's volume, so that they do not fill it.
 
-A *copy* is a new replica that is catching up with its leader. More replicas, a reassignment, a drain and a replaced volume
-all end in the fetcher of the receiving broker, so the fetcher consults `CopyRoom` before it appends a copy's records.
+A *copy* is a new replica that is catching up with its leader. Copies arise when a topic gets more replicas, a partition is
+reassigned, another broker is drained, or this broker's volume is replaced. If they filled the volume, the broker would
+have to throttle its producers (`replica.disk_pressure`). The fetcher therefore consults `CopyRoom` before it appends a
+copy's records.
+
+Two *lines* lie just below the usage at which producers are affected. With a threshold of 85 %, they are:
 
     0 ─────────────── start line ── pause line ── threshold ───────── the whole volume
                       83 %          84 %          85 %: producers are throttled
 
-A copy starts only if it fits below the start line, together with the copies ahead of it. Uploaded segments count as room,
-because the broker deletes them above that line. A running copy continues while it fits below the pause line. A copy of
-unknown size starts, and no copy writes beyond the pause line.
+The copies are ranked by `Urgency`. A copy starts only if all of it fits below the start line, together with the copies
+that rank ahead of it. Segments that are already in the bucket count as free space, because the broker deletes them once
+usage passes that line. A running copy continues while it fits below the pause line. The distance between the lines keeps a
+copy from starting and stopping whenever usage changes a little. A copy whose size is unknown may start, but no copy writes
+beyond the pause line.
 
-A replica that has all committed records never waits. That includes every member of the ISR, even one that the leader has
-only just added. A replica that was in sync before is not a copy at all.
+A replica that has all committed records never waits for room. That includes every member of the ISR, even one that the
+leader has only just added. A replica that was in sync before, and has merely fallen behind, is not a copy at all.
 
-This module does no I/O. `server.copy_admission` supplies the measurements. Times are in seconds of one monotonic clock.
+This module does no I/O. About once a second, `server.copy_admission` requests the sizes of the copies from their leaders,
+measures the volume and calls `CopyRoom.decide`. Times are in seconds of one monotonic clock. See design section 6.11.
 """
 
 from __future__ import annotations
@@ -33,9 +40,12 @@ if TYPE_CHECKING:
 DECISION_TIMEOUT_S: Final = 5.0
 """A copy that has waited this long for its leader to report its size starts without it."""
 REFETCH_INTERVAL_S: Final = 30.0
-"""How often a waiting copy that has records fetches, although it must drop the records in the response."""
+"""How often a partly copied replica fetches while it waits for room. `CopyRoom.may_fetch` explains why it does."""
 _MAX_MARGIN_BYTES: Final = 1 << 30
-"""Limits the margin on a volume without a threshold, which is often a large disk that other programs share."""
+"""The largest distance between the start line and a full volume, if the threshold is disabled.
+
+Such a volume is often a large disk that other programs share, on which a margin of 2 % would be needlessly large.
+"""
 
 
 class Room(NamedTuple):
@@ -55,7 +65,7 @@ class Room(NamedTuple):
 
 
 class Urgency(IntEnum):
-    """The order in which copies get room."""
+    """How much a partition needs its new replica. If not all copies fit, the members listed first get the room."""
 
     AWAITED = auto()
     """The partition rejects `acks=all` until a replica catches up."""
@@ -69,27 +79,31 @@ class Decision(Enum):
     """Whether a copy fits on the volume."""
 
     PENDING = auto()
+    """No decision has been made yet, usually because the leader has not reported the size of the copy."""
     FITS = auto()
     LACKS_ROOM = auto()
 
 
 @dataclass(slots=True, eq=False)
 class Copy:
-    """A new replica on this broker."""
+    """A new replica on this broker, with its size and the decision whether it may write.
+
+    A copy is *held* when the leader has sent records that the copy was not allowed to append.
+    """
 
     partition: Partition
     urgency: Urgency
     resume: Callable[[], None]
     """Makes the fetcher retry the partition at once."""
     remaining_bytes: int | None = None
-    """What the copy still needs on the volume; None if that is unknown."""
+    """The bytes that the copy has yet to write. None if the leader has not responded, or does not report sizes."""
     sized_at: float | None = None
     """When the leader last responded to the request for the size; None before its first response."""
     decision: Decision = Decision.PENDING
     first_held_at: float | None = None
-    """When the leader first had records that the copy was not allowed to append."""
+    """When the copy was first held, which starts `DECISION_TIMEOUT_S`. None if it has never been held."""
     last_held_at: float = -math.inf
-    """When the leader last had such records."""
+    """When the copy was last held, which starts `REFETCH_INTERVAL_S`."""
 
     def note_size(self, remaining_bytes: int | None, now: float) -> None:
         """Record the leader's response. None means that the leader's version does not report sizes."""
@@ -101,14 +115,19 @@ class Copy:
 
 
 class CopyRoom:
-    """The copies of one broker. `urgency_of` returns None for a replica that is not new."""
+    """Tracks the copies of one broker, and shares the free space of its volume among them.
+
+    `urgency_of` returns a replica's urgency, or None if the replica is not a copy. `on_new_copy` is called when a copy is
+    registered, so that the caller can start measuring. Iterating yields the current copies.
+    """
 
     def __init__(
         self, urgency_of: Callable[[Partition], Urgency | None], on_new_copy: Callable[[], None]
     ) -> None:
         self._urgency_of = urgency_of
         self._on_new_copy = on_new_copy
-        # By topic id and index, because a partition is opened again when its topic is deleted or undeleted.
+        # The key is (topic id, index) and not the `Partition`, because a copy outlives that object. The partition is
+        # closed and opened again when its topic is deleted or undeleted.
         self._copies: dict[tuple[bytes, int], Copy] = {}
         self.copied_bytes = 0
         """The bytes that all copies have appended since the broker started."""
@@ -137,11 +156,15 @@ class CopyRoom:
             self._on_new_copy()
 
     def may_fetch(self, partition: Partition, now: float) -> bool:
-        """Return whether to fetch a partition that is known to lag.
+        """Return whether it is worth fetching a partition that is known to lag.
 
-        A copy that needs no room always fetches, because its leader may let it skip records that are in the bucket.
-        A waiting copy that has records fetches now and then. Only a response tells it that they have been uploaded or
-        deleted since, and they may take the room that it waits for.
+        The result is True if the partition may write. It is also True in three cases in which `admit` may drop the
+        records:
+
+        - The copy needs no room. Its leader may let it skip the records that are in the bucket.
+        - The copy is undecided and has never been held. Its timeout begins only when the leader has sent records.
+        - The copy has stored some records, and has not been held for `REFETCH_INTERVAL_S`. Its own records may take up the
+          room that it waits for. Only a response tells it that they have since been uploaded or deleted.
         """
         copy = self._copies.get(_key(partition))
         if copy is None or copy.remaining_bytes == 0 or self._may_write(copy, now):
@@ -166,6 +189,7 @@ class CopyRoom:
         return True
 
     def _may_write(self, copy: Copy, now: float) -> bool:
+        """Return whether a copy may append now, given the last decision and the bytes copied since then."""
         if self.copied_bytes >= self._pause_at_bytes:
             return False
         if copy.decision is Decision.PENDING:
@@ -184,14 +208,16 @@ class CopyRoom:
                 copy.urgency = urgency
 
     def decide(self, room: Room | None, deletable_bytes: int, copied_bytes: int, now: float) -> None:
-        """Share the room among the copies, and resume those that may write again.
+        """Share the room among the copies, update `lacking_bytes`, and resume the copies that may fetch again.
 
-        `room` is None if the volume cannot be measured. `deletable_bytes` is the size of the uploaded segments.
-        `copied_bytes` is the value of that attribute from before the measurement.
+        `room` is None if the volume cannot be measured, and then every copy fits. `deletable_bytes` is the size of the
+        local segments that are also in the bucket. The caller reads `copied_bytes` from the attribute of that name before
+        it measures the volume, so that bytes copied during the measurement count against the room.
         """
         held = [copy for copy in self if not self._may_write(copy, now)]
+        # The volume is measured only now and then, so `admit` counts bytes to find the pause line in between.
         self._pause_at_bytes = math.inf if room is None else copied_bytes + room.to_pause_line
-        needed_bytes = self._share(room, deletable_bytes, now)
+        needed_bytes = self._decide_each_copy(room, deletable_bytes, now)
         self.lacking_bytes = 0
         if room is not None and needed_bytes:
             self.lacking_bytes = max(needed_bytes - room.to_start_line - deletable_bytes, 0)
@@ -199,7 +225,7 @@ class CopyRoom:
             if self.may_fetch(copy.partition, now):
                 copy.resume()
 
-    def _share(self, room: Room | None, deletable_bytes: int, now: float) -> int:
+    def _decide_each_copy(self, room: Room | None, deletable_bytes: int, now: float) -> int:
         """Decide for each copy whether it fits after those ahead of it. Return the bytes that all decided copies need."""
         reserved_bytes = needed_bytes = 0
         for copy in sorted(self, key=_precedence):
@@ -234,10 +260,14 @@ def _precedence(copy: Copy) -> tuple[Urgency, bool, int]:
     return copy.urgency, copy.decision is not Decision.FITS, copy.remaining_bytes or 0
 
 
-def _fits(copy: Copy, size: int, room: Room | None, extra_bytes: int) -> bool:
-    """Return whether a copy fits into the room. `extra_bytes` is what can be deleted, less what other copies reserve."""
+def _fits(copy: Copy, size: int, room: Room | None, adjustment_bytes: int) -> bool:
+    """Return whether a copy of `size` bytes fits below its line.
+
+    `adjustment_bytes` is added to the measured room. It is the size of the deletable segments minus the bytes that are
+    reserved for the copies ahead of this one, so it may be negative.
+    """
     if room is None or size == 0:
         return True
-    # A running copy gets more room, so that it does not stop and start.
+    # A running copy may use the higher line, so that a small rise in usage does not stop it right after its start.
     free_bytes = room.to_pause_line if copy.decision is Decision.FITS else room.to_start_line
-    return size <= free_bytes + extra_bytes
+    return size <= free_bytes + adjustment_bytes

@@ -1,14 +1,19 @@
-"""Measures what a new replica needs on its volume.
+"""Measures how many bytes a new replica must copy from its leader.
 
-The leader reports the size of a copy in ListOffsets, on the inter-broker listener only:
+A broker starts a new replica only if the replica fits on its volume (`replica.copy_room`). Only the leader knows the size,
+so the broker sends it a ListOffsets request with the special timestamp `COPY_SIZE`. The leader computes the response with
+`copy_size`. The broker then subtracts what it has already copied, which it measures with `bytes_from`.
+
+This extension of ListOffsets is served on the inter-broker listener only. It reuses three fields:
 
 | field | request | response |
 |---|---|---|
-| topic name | the topic id in hexadecimal, so that hidden partitions have a size too | |
+| topic name | the topic id in hexadecimal | |
 | `timestamp` | `COPY_SIZE` | the bytes that a new replica copies |
 | `offset` | | the offset at which a new replica starts |
 
-A leader of an earlier version responds with UNSUPPORTED_VERSION.
+The request uses the id because a deleted topic is replicated until it is purged, but can no longer be found by its name. A
+leader of an earlier version responds with UNSUPPORTED_VERSION.
 """
 
 from __future__ import annotations
@@ -22,6 +27,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
 
 COPY_SIZE: Final = -999
+"""The ListOffsets timestamp that requests a size. Kafka's own special timestamps are negative too, such as -1 and -2."""
 
 
 class CopySize(NamedTuple):
@@ -34,7 +40,8 @@ class CopySize(NamedTuple):
 async def copy_size(log: Log) -> CopySize:
     """Return the part of a leader's log that a new replica copies. Raises KafkaError.
 
-    The replica skips the records in the bucket, unless the log is compacted or the bucket has lost them.
+    A replica of a tiered partition does not copy the records that are safe in the bucket, so it starts after them. It does
+    copy records that the bucket has lost, and it copies the whole log of a compacted topic.
     """
     start_offset = log.start_offset
     if log.tier is not None and not log.config.compact:
@@ -43,7 +50,10 @@ async def copy_size(log: Log) -> CopySize:
 
 
 async def bytes_from(log: Log, offset: int) -> int:
-    """Return the size of a log's records from `offset` on. Raises KafkaError."""
+    """Return the bytes that a log's records take on the volume, from `offset` to the log end. Raises KafkaError.
+
+    Finding the position of `offset` may need a read from the disk, for which this function waits.
+    """
 
     def measure() -> int:
         if offset >= log.end_offset:

@@ -1,18 +1,22 @@
-"""Adaptive rate limit for replicas that are out of sync and have no configured throttle.
+"""Limits how fast out-of-sync replicas copy records, so that copying does not slow down producers.
 
-A new replica must copy its whole partition, and a broker that was down must catch up. The brokers involved also serve
-producers. Each broker therefore derives a rate from its own produce latency (`CopyPace`) and applies it both as a leader
-and as a follower (`CopyLimit`):
+A new replica must copy its whole partition, and a broker that was down must catch up. That traffic competes with producers
+on both brokers. Kafka leaves it to an administrator to set a throttle. Here, each broker finds a rate itself. It compares
+its produce latency with a *baseline*, which is the p99 latency while it copies little or nothing:
 
     latency is at its baseline      ──▶ raise the rate
     clearly more requests are slow  ──▶ halve the rate, but never below the floor
+
+The *floor* is above the rate at which producers write to the copied partitions, because a slower copy would never finish.
+
+Three classes share the work. `CopyPace` chooses the rate. `CopyLimit` enforces it in one direction, either for the records
+that this broker sends as a leader or for those that it fetches as a follower. `Copying` connects the pace to both limits,
+and is updated once a second.
 
 The limit does not apply to:
 - members of the ISR;
 - replicas of a partition that rejects `acks=all` until another replica has caught up;
 - replicas with a Kafka replication throttle (`replica.throttle`), which applies instead.
-
-The floor is above the produce rate of the copied partitions, because a slower copy would never finish.
 
 This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 """
@@ -46,13 +50,14 @@ FLOOR_FACTOR: Final = 1.5
 _SLOW_FACTOR: Final = 1.3
 """A request is slow if it exceeds the baseline p99 by this factor."""
 _SLOW_SHARE: Final = 0.01
+"""The share of requests that is expected to be slow anyway. It is 1 % because the baseline is the 99th percentile."""
 _TOLERANCE: Final = 1.25
 """Slow requests are ignored up to this multiple of their expected share."""
 _MIN_REQUESTS: Final = 100
 _MAX_WINDOW_S: Final = 5.0
-"""An evaluation waits for `_MIN_REQUESTS` requests, but for at most `_MAX_WINDOW_S` seconds."""
+"""A window of measurements stays open until it has `_MIN_REQUESTS` requests, but for at most `_MAX_WINDOW_S` seconds."""
 _BASELINE_SAMPLES: Final = 60
-"""Number of evaluations over which the baseline p99 is averaged."""
+"""Number of windows over which the baseline p99 is averaged."""
 _IDLE_RESET_S: Final = 30.0
 """After this long without copying, the rate is reset to `FIRST_RATE`."""
 _MIN_UTILIZATION: Final = 1 / 8
@@ -60,6 +65,7 @@ _MIN_UTILIZATION: Final = 1 / 8
 _NEAR_FLOOR: Final = 2.0
 """Up to this multiple of the floor, copying is slow enough for the baseline latency to be measured."""
 _BURST_S: Final = 0.02
+"""Copying may run this many seconds ahead of the rate before a replica is delayed."""
 MIN_FETCH_BYTES: Final = 64 << 10
 _FETCH_DURATION_S: Final = 0.004
 """One fetch carries this many seconds' worth of the rate, but at least `MIN_FETCH_BYTES` bytes."""
@@ -68,7 +74,11 @@ _TRACKING_TIMEOUT_S: Final = 5.0
 
 
 def _quantile(counts: Sequence[int], share: float) -> float:
-    """Return the `share` quantile of a latency histogram, interpolated within its bucket."""
+    """Return the latency in seconds below which the given `share` of the requests lies, such as 0.99 for the p99.
+
+    `counts` is a histogram with one count for each bound in `DURATION_BOUNDS_S`, and a last count for all slower requests.
+    The result is interpolated between the two bounds that enclose it.
+    """
     rank = share * sum(counts)
     for (low, high), count in zip(pairwise((0.0, *DURATION_BOUNDS_S)), counts, strict=False):
         if rank <= count:
@@ -90,8 +100,22 @@ def _slower_than(counts: Sequence[int], seconds: float) -> float:
 class CopyPace:
     """Derives this broker's copy rate from its produce latency.
 
-    `rate` is in bytes per second. `baseline_s` is the produce p99 while nothing is copied or the rate is near the
-    floor. Latency that rises for other reasons thus becomes the new baseline. Without a baseline, the floor applies.
+    Measurements are collected in a *window*, which lasts from one adjustment of the rate to the next. When a window ends,
+    the first row that applies decides:
+
+    | the window | the rate |
+    |---|---|
+    | nothing was copied | stays, and returns to `FIRST_RATE` after `_IDLE_RESET_S` |
+    | had no produce requests | doubles, if the previous window had none either |
+    | there is no baseline yet | drops to the floor, where a baseline can be measured |
+    | too many requests were slow | is at least halved |
+    | otherwise | doubles or rises by a tenth |
+
+    The rate rises only if enough of it is used (`_MIN_UTILIZATION`).
+
+    `rate` is in bytes per second. `baseline_s` is the average produce p99 of the windows in which nothing was copied or
+    the rate was near the floor. If latency rises for a reason other than copying, the rate first falls to the floor. The
+    higher latency then becomes the new baseline, and the rate can rise again.
     """
 
     def __init__(self) -> None:
@@ -101,7 +125,7 @@ class CopyPace:
         # The cumulative histogram at the last call of `update`.
         self._last_histogram: Sequence[int] = ()
         # The current window, which ends with an evaluation: its latency histogram, its copied bytes and its start.
-        self._counts = [0] * (len(DURATION_BOUNDS_S) + 1)
+        self._window_histogram = [0] * (len(DURATION_BOUNDS_S) + 1)
         self._window_bytes = 0
         self._window_start: float | None = None
         # Whether the previous window had no produce requests.
@@ -111,7 +135,7 @@ class CopyPace:
         # The rate at which copying last slowed down producers.
         self._congested_rate = MAX_RATE
         # Cumulative number of slow requests above the tolerated share.
-        self._excess = 0.0
+        self._excess_slow_requests = 0.0
 
     def update(self, produced: Sequence[int], copied: int, floor: float, now: float) -> None:
         """Add the latest measurements, and adjust the rate once there are enough.
@@ -123,12 +147,12 @@ class CopyPace:
             self._window_start, self._last_histogram = now, tuple(produced)
             return
         previous, self._last_histogram = self._last_histogram, tuple(produced)
-        self._counts = [
+        self._window_histogram = [
             count + new - old
-            for count, new, old in zip(self._counts, self._last_histogram, previous, strict=True)
+            for count, new, old in zip(self._window_histogram, self._last_histogram, previous, strict=True)
         ]
         self._window_bytes += copied
-        elapsed, requests = now - self._window_start, sum(self._counts)
+        elapsed, requests = now - self._window_start, sum(self._window_histogram)
         if 0 < requests < _MIN_REQUESTS and elapsed < _MAX_WINDOW_S:
             # Too few requests for a percentile, so the window continues.
             self.rate = max(self.rate, floor)
@@ -136,7 +160,7 @@ class CopyPace:
         used_rate = self._window_bytes / elapsed if elapsed > 0 else 0.0
         self._adjust_rate(used_rate, elapsed, requests, floor)
         self._window_start = now
-        self._counts = [0] * len(self._counts)
+        self._window_histogram = [0] * len(self._window_histogram)
         self._window_bytes = 0
 
     def _adjust_rate(self, used_rate: float, elapsed: float, requests: int, floor: float) -> None:
@@ -157,6 +181,8 @@ class CopyPace:
         elif self.baseline_s is None:
             self.rate = 0.0  # raised to the floor below, where the baseline is measured
         elif self._detect_slowdown(requests):
+            # The limit may be far above the rate that is really used, and halving it would then change nothing. It is
+            # therefore first capped at a multiple of the used rate.
             self._congested_rate = min(self.rate, 4 * used_rate)
             self.rate = self._congested_rate / 2
         else:
@@ -169,18 +195,19 @@ class CopyPace:
         self.rate = max(self.rate, floor)
 
     def _detect_slowdown(self, requests: int) -> bool:
-        """Add this window's slow requests to the excess. Return whether the excess is more than chance explains.
+        """Return whether more requests have been slow than chance explains, and update the running count of them.
 
-        The excess accumulates, so a small slowdown is detected after several windows. A detection resets it.
+        Some slow requests are normal, so only those beyond the tolerated share are counted. The count carries over to the
+        next window, so a small but lasting slowdown is detected after several windows. A detection resets the count.
         """
         assert self.baseline_s is not None
         usual = _SLOW_SHARE * requests
-        slow = _slower_than(self._counts, _SLOW_FACTOR * self.baseline_s)
-        self._excess = max(0.0, self._excess + slow - _TOLERANCE * usual)
+        slow = _slower_than(self._window_histogram, _SLOW_FACTOR * self.baseline_s)
+        self._excess_slow_requests = max(0.0, self._excess_slow_requests + slow - _TOLERANCE * usual)
         chance_limit = 1 + 2 * sqrt(usual)  # about two standard deviations of the usual count
-        if self._excess <= chance_limit:
+        if self._excess_slow_requests <= chance_limit:
             return False
-        self._excess = 0.0
+        self._excess_slow_requests = 0.0
         return True
 
     def _raise_rate(self, used_rate: float, *, quickly: bool) -> None:
@@ -193,7 +220,7 @@ class CopyPace:
         if requests == 0:
             return
         self._baseline_samples = min(self._baseline_samples + 1, _BASELINE_SAMPLES)
-        p99 = _quantile(self._counts, 1 - _SLOW_SHARE)
+        p99 = _quantile(self._window_histogram, 1 - _SLOW_SHARE)
         if self.baseline_s is None:
             self.baseline_s = p99
         else:
@@ -206,8 +233,13 @@ class Standing(Enum):
     IN_SYNC = "in sync"
     """The replica is in the ISR and is never limited."""
     LAGGING = "lagging"
+    """The replica is out of sync, but its partition has enough in-sync replicas. Only such replicas get the adaptive limit.
+    """
     AWAITED = "awaited"
-    """The replica is out of sync, and `acks=all` requests are rejected until a replica catches up."""
+    """The replica is out of sync, and the partition rejects `acks=all` until a replica catches up.
+
+    Slowing this replica down would prolong the outage for producers, so only a configured throttle limits it.
+    """
 
 
 def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
@@ -218,7 +250,7 @@ def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
 
 
 class _Sample(NamedTuple):
-    """A sample of the counters of a copied partition."""
+    """The counters of a copied partition at one moment. Two samples show how much producers have written in between."""
 
     produced_bytes: int
     replicated_bytes: int
@@ -230,6 +262,10 @@ class CopyLimit:
     """Limits the out-of-sync replication traffic of one broker in one direction, as a leader or as a follower.
 
     `standing_of` returns the standing of a broker's replica of a partition.
+
+    For each fetch, the caller waits for `wait_s`, limits the size to `max_fetch_bytes`, and reports the transferred bytes
+    to `count_bytes`. In all three methods, `broker_id` is the follower. A partition counts as *being copied* from a call
+    of `wait_s` for an out-of-sync replica until `_TRACKING_TIMEOUT_S` passes without another.
     """
 
     def __init__(
@@ -274,7 +310,11 @@ class CopyLimit:
         return wait_s
 
     def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
-        """Return the maximum fetch size for a broker's replica. A large fetch would delay the logs synced with it."""
+        """Return the maximum bytes of one fetch for a broker's replica. This is `usual` unless the adaptive limit applies.
+
+        The follower syncs all logs of a response before it fetches again. One large fetch for a lagging replica would
+        therefore delay the in-sync replicas in the same response, and with them their producers.
+        """
         if (
             partition not in self._requested_at
             or self._standing_of(partition, broker_id) is not Standing.LAGGING
@@ -315,7 +355,7 @@ class CopyLimit:
             )
             self._samples[partition] = sample
             if partition in before:
-                written += _written(partition, before[partition], sample)
+                written += _produced_bytes_to_copy(partition, before[partition], sample)
         return written
 
     def set_rate(self, rate: float, now: float) -> None:
@@ -323,10 +363,11 @@ class CopyLimit:
         self._bucket.set_rate(rate, now)
 
 
-def _written(partition: Partition, before: _Sample, after: _Sample) -> int:
-    """Return the bytes produced between two samples, multiplied on a leader by the number of out-of-sync replicas.
+def _produced_bytes_to_copy(partition: Partition, before: _Sample, after: _Sample) -> int:
+    """Return how many more bytes must be copied because of what producers wrote between two samples.
 
-    A follower estimates the bytes from the leader's high watermark.
+    A leader counts the produced bytes, and must send them once to each out-of-sync replica. A follower does not see the
+    producers. It multiplies the advance of the leader's high watermark by an average record size.
     """
     if partition.leadership is not None:
         state = partition.leadership.state
@@ -363,7 +404,10 @@ class Copying:
         return (self.leader if partition.is_leader else self.follower).rate_of(partition)
 
     def update(self, produced: Sequence[int], now: float) -> None:
-        """Update the rate and apply it to both limits. See `CopyPace.update` for `produced`."""
+        """Compute the floor, let the pace adjust the rate, and apply the rate to both limits.
+
+        Call this every `UPDATE_INTERVAL_S`. `produced` is the broker's cumulative histogram of produce latency.
+        """
         elapsed = now - self._updated_at if self._updated_at is not None else UPDATE_INTERVAL_S
         self._updated_at = now
         produced_bytes = self.leader.update(now)

@@ -6,9 +6,10 @@ throttles producers at one usage threshold and rejects them at a second:
     FREE ──used ≥ throttle──▶ THROTTLED ──used ≥ refuse──▶ REFUSED
       ◀──used < throttle - HYSTERESIS──    ◀──used < refuse - HYSTERESIS──
 
-The throttled rate would reach the second threshold in `HORIZON_S`. It is recomputed every second, so it falls with the
-free space, and producers below that rate are unaffected. Above the second threshold, replication, coordinators and
-consumers continue until the disk is full (ADR 0010).
+While the level is THROTTLED, all producers share one rate: the space left below the second threshold, divided by
+`HORIZON_S`. With 3 GB left, they may write 10 MB per second. The rate is recomputed every second, so it falls as the disk
+fills. Producers that together stay below it notice nothing. Above the second threshold, only producers are rejected.
+Replication, coordinators and consumers continue until the disk is full (ADR 0010).
 
 Throttling works like Kafka's quotas (KIP-219): the broker serves the request, reports the throttle time and pauses the
 connection. Rejection uses KAFKA_STORAGE_ERROR, as a full disk does. The Java client, librdkafka, franz-go and kafkajs then
@@ -36,7 +37,11 @@ BURST_S: Final = 1.0
 MAX_PAUSE_S: Final = 1.0
 """Longest pause of a connection. It is short because each pipelined request waits for all earlier pauses."""
 MAX_DEBT_S: Final = 10.0
-"""Limit on the debt that builds up when many connections each send one request per `MAX_PAUSE_S`."""
+"""The most that producers can owe. Their *debt* is the time by which their writes are ahead of the allowed rate.
+
+A pause is at most `MAX_PAUSE_S`, so many connections together can exceed the rate even though each of them pauses. Without
+this limit, their debt would keep growing, and pauses would continue long after the load has fallen.
+"""
 NEVER: Final = 100
 """The percentage that disables a threshold."""
 _UNREACHABLE_RATIO: Final = 2.0
@@ -52,7 +57,11 @@ class Pressure(StrEnum):
 
 
 class DiskPressure:
-    """Derives the producers' rate limit from disk usage. Thresholds are percentages, and `NEVER` disables one."""
+    """Derives from the disk usage whether producers run freely, are throttled or are rejected.
+
+    `server.disk_space` reports each measurement of the disk to `measured`. The produce path checks `is_rejecting` for each
+    batch, and calls `pause_s` for each request. Thresholds are percentages of the disk, and `NEVER` disables one.
+    """
 
     __slots__ = (
         "_other_reason",
@@ -74,7 +83,8 @@ class DiskPressure:
         self._rate = 0.0
         # The monotonic time at which all bytes written so far would have been written at the allowed rate.
         self._paid_at = 0.0
-        self._other_reason = ""  # see `reject_because`
+        # The message for producers while `reject_because` applies, and empty at all other times.
+        self._other_reason = ""
         self.level = Pressure.FREE
         self.is_rejecting = False
         """Whether the level is REFUSED or `reject_because` applies. This is a field because it is read for every batch."""
@@ -111,7 +121,9 @@ class DiskPressure:
     def wanted_bytes_after(self, growth_bytes: float) -> int:
         """Return what `wanted_bytes` will be once `growth_bytes` more are used.
 
-        Deletion starts `HYSTERESIS` below the first threshold and aims for twice that distance.
+        Deletion must begin before producers are affected, and should free enough that it does not begin again at once.
+        With a first threshold of 85 %, the result is 0 below a usage of 83 %. From there on, it is the number of bytes
+        that brings the usage down to 81 %. Each of these steps is `HYSTERESIS`.
         """
         threshold = min(self._throttle_ratio, self._reject_ratio) - HYSTERESIS
         used_ratio = self.used_ratio + growth_bytes / max(self.total_bytes, 1)
@@ -135,12 +147,19 @@ class DiskPressure:
         return self.level is not former
 
     def reject_because(self, reason: str) -> None:
-        """Reject producers at any disk usage, with this message. An empty reason ends that."""
+        """Reject all producers with the message `reason`, whatever the disk usage. Pass an empty string to end that.
+
+        `tiering.stamps` uses this while a conflict with the bucket forbids writes. The level does not change.
+        """
         self._other_reason = reason
         self.is_rejecting = self.level is Pressure.REFUSED or bool(reason)
 
     def _next_level(self, used: float) -> Pressure:
-        """Return the level for this usage ratio. A threshold that has been passed is lower by `HYSTERESIS`."""
+        """Return the level for this usage ratio.
+
+        Once a threshold has been passed, usage must fall `HYSTERESIS` below it before the level is lowered. Otherwise the
+        level would change with every measurement while usage is close to the threshold.
+        """
         reject_from, throttle_from = self._reject_ratio, self._throttle_ratio
         if self.level is Pressure.REFUSED:
             reject_from -= HYSTERESIS
@@ -161,6 +180,8 @@ class DiskPressure:
             return 0.0
         if self.is_rejecting:
             return MAX_PAUSE_S
+        # These bytes take `byte_count / rate` seconds at the allowed rate, and are queued after all earlier bytes. The
+        # distance from now to the end of that queue is the producers' debt.
         paid_at = max(now, self._paid_at) + byte_count / self._rate
         self._paid_at = min(paid_at, now + MAX_DEBT_S)
         debt_s = self._paid_at - now

@@ -1,4 +1,8 @@
-"""Follower replication: one connection to each leader, with one Fetch request in flight.
+"""Copies records from the leaders of the partitions that this broker follows.
+
+The replica manager tells `Fetchers` which partitions to follow. `Fetchers` keeps one `LeaderFetcher` for each leader, and
+that task has one connection with one Fetch request in flight. One request and the handling of its response are a *round*.
+The request has an *entry* for each partition, and the response has a *row* for each partition.
 
     connect ──▶ wait until fetched records are durable ──▶ Fetch from the log ends ──▶ append, truncate or back off ──▶ ...
 
@@ -20,8 +24,9 @@ delay the others.
 | NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | retry soon, because one side has stale metadata |
 | any other error, or a local disk error | retry this partition after `replica.fetch.backoff.ms` |
 
-A Fetch lists only the partitions that have changed since the previous one (`replica.follower_session`). The replica
-manager decides through `Fetchers` which partitions are followed.
+A problem with one partition must not hold up the others. Such a partition is *delayed*, which means that it is left out of
+the requests for a while. A Fetch lists only the partitions that have changed since the previous one
+(`replica.follower_session`).
 """
 
 from __future__ import annotations
@@ -66,15 +71,22 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 TruncationGuard: TypeAlias = "Callable[[Partition, int, int], bool]"
-"""Returns whether a follower may truncate to an offset below its high watermark, given the leader's high watermark."""
+"""Called with (partition, offset, the leader's high watermark) before a follower truncates below its own high watermark.
+
+It returns whether the follower may give up those committed records.
+"""
 FETCH_VERSION = 17
 _FIRST_DELAY_S = 0.01
+"""The first delay of a partition after a condition that usually passes quickly, such as stale metadata."""
 _SLOW_SYNC_S = 0.1
-"""How long a round waits for syncs."""
+"""How long a round waits for syncs. A partition whose sync takes longer is *slow*, and the round continues without it."""
 _SLOW_SYNC_POLL_MS = 50
-"""Maximum wait of a Fetch while some partitions are left out until their sync completes."""
+"""The longest that the leader may hold a Fetch while a partition is slow.
+
+The partition can return only with the next request, so the current request must not wait long for records.
+"""
 _DISK_POLL_MS = 10
-"""Maximum wait of a Fetch while a thread truncates a log or writes its start offset, which the next Fetch reports."""
+"""Likewise while a thread truncates a log or writes its start offset, because the next request must report the result."""
 _ROOM_POLL_S = 1.0
 """How often a replica that waits for room is checked, unless `CopyRoom` resumes it earlier."""
 _SESSION_ERRORS = (
@@ -155,7 +167,10 @@ class Fetchers:
         self._rng = rng
         self.counters = FetchCounters()
         self.may_truncate: TruncationGuard = _never
-        """Set it before the first partition is followed."""
+        """Decides about truncations of committed records, and forbids them all by default.
+
+        Set it before the first partition is followed, because each fetcher keeps the value with which it was started.
+        """
         self._fetchers: dict[int, LeaderFetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._leader_of: dict[FetchKey, int] = {}
@@ -208,6 +223,10 @@ class Fetchers:
         return fetcher
 
     def _reports_gaps(self, leader_id: int) -> bool:
+        """Return whether a leader's version reports how far compaction has removed records from its log.
+
+        A follower of such a leader can reject a gap in the offsets that compaction does not explain.
+        """
         lease = self._view.leases.get(leader_id)
         return lease is not None and lease.format_version >= FORMAT_6
 
@@ -227,7 +246,11 @@ class Fetchers:
             task.add_done_callback(self._stopping.discard)
 
     def request_seal(self, partition: Partition, offset: int) -> None:
-        """Send a seal request with the next Fetch to the partition's leader. It may be lost, so the caller repeats it."""
+        """Request that the partition's leader close the segment that contains `offset`, so that it can be uploaded.
+
+        A follower needs this when its disk fills, because it may delete only records that are in the bucket. The request
+        travels with the next Fetch and may be lost, so the caller repeats it.
+        """
         key = (partition.topic_id, partition.index)
         leader_id = self._leader_of.get(key)
         if leader_id is not None:
@@ -279,6 +302,14 @@ class LeaderFetcher:
     """Replicates all partitions that this broker follows from one leader.
 
     `connect` opens a connection to the leader's current address, or raises PeerError.
+
+    Most partitions are idle, so a round does not visit all of them. It works from collections of the partitions that need
+    attention. The dicts without values are ordered sets.
+
+    The task waits on one event, `_wake`, in two places: in `_until_durable` for syncs, and in `_pause` when it has nothing
+    to fetch or is about to reconnect. The event only means that something may have changed, so the task clears it before
+    it waits and checks its state afterwards. It is set when a partition is added or removed, a sync ends or takes too
+    long, or a delay ends early or is replaced. It does not interrupt a request in flight.
     """
 
     def __init__(
@@ -298,7 +329,11 @@ class LeaderFetcher:
         reports_gaps: Callable[[], bool] = lambda: False,
         may_truncate: TruncationGuard = _never,
     ) -> None:
-        """`reports_gaps` returns whether the leader's version sends compaction offsets that cover all its gaps."""
+        """Create a fetcher without partitions. See `Fetchers._reports_gaps` for `reports_gaps`.
+
+        `limit` slows down replicas that are out of sync, and `room` holds back new replicas that do not fit on the volume.
+        `bootstrap` reads from the bucket the state with which a tiered log restarts. Each of them may be None.
+        """
         self.leader_id = leader_id
         self._reports_gaps = reports_gaps
         self._may_truncate = may_truncate
@@ -317,12 +352,13 @@ class LeaderFetcher:
         # Partitions that the next incremental request must update or forget.
         self._changed: dict[FetchKey, None] = {}
         self._dropped: dict[FetchKey, None] = {}
-        # Partitions whose last row was not applied completely. The leader repeats its values only for a partition that
-        # has left the session, so the next request either forgets the partition or opens a new session.
+        # Partitions whose last row was not applied completely. Within a session, the leader does not send the same offsets
+        # twice. To get them again, the next request either removes the partition from the session or opens a new session.
         self._unapplied: dict[FetchKey, None] = {}
-        # The partitions whose leader looks for a copy of records that the bucket has lost.
+        # Partitions with *holds*, which are ranges of offsets that the bucket has lost. Their leader is looking for a
+        # replica that still has those records, so each request reports where the local log starts.
         self._holding: dict[FetchKey, None] = {}
-        # The offsets whose segments the next request tells the leader to seal.
+        # The seal requests for the next Fetch. See `Fetchers.request_seal`.
         self._seals: dict[FetchKey, int] = {}
         # Partitions that are left out of requests until their `delayed_until`.
         self._delayed: dict[FetchKey, None] = {}
@@ -425,7 +461,10 @@ class LeaderFetcher:
         await wait_for_event(self._wake, seconds)
 
     def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
-        """Return the local start of each partition that has holds, and stop tracking those whose holds have ended."""
+        """Return (topic id, index, first local offset) for each partition in `_holding` that still has holds.
+
+        The other partitions are removed from `_holding`.
+        """
         local_starts = []
         for key in list(self._holding):
             followed = self._followed.get(key)
@@ -441,11 +480,15 @@ class LeaderFetcher:
         return [(*key, offset) for key, offset in seals.items()]
 
     async def _round(self, connection: PeerConnection) -> None:
-        """Send one Fetch request and apply its response. Helpers are called only if they have work, to save the calls."""
+        """Send one Fetch request and apply its response.
+
+        This is a hot path, so each helper is called only after a check that it has work to do.
+        """
         if self._unsynced:
             await self._until_durable()
         settings = self._settings
-        wait_ms = settings.wait_max_ms or 1  # never 0, as in `_resume_delayed`
+        # The wait is at least 1 ms, so that an idle fetcher does not spin.
+        wait_ms = settings.wait_max_ms or 1
         if self._delayed or self._slow:
             wait_ms = self._resume_delayed()
         for key in self._unapplied:
@@ -458,6 +501,7 @@ class LeaderFetcher:
             await self._pause(wait_ms / 1000)  # every partition is delayed, so there is nothing to fetch
             return
         session_id, session_epoch, topics, forgotten = self._session.request(entries, self._dropped)
+        # The request now covers all changes, except for the entries that a thread is still about to change.
         self._changed = dict.fromkeys(self._awaiting_disk) if self._awaiting_disk else {}
         self._dropped.clear()
         self._unapplied.clear()
@@ -492,7 +536,9 @@ class LeaderFetcher:
     def _entries(self) -> dict[FetchKey, FetchPartition]:
         """Return the fetch entries of the changed partitions, or of all partitions if there is no session.
 
-        A partition that cannot be fetched now is delayed instead.
+        A partition that cannot be fetched now is delayed and gets no entry. Before a partition's first request in an
+        epoch, its log is discarded if compaction has left gaps that the new leader may be unable to fill
+        (`replica.compaction`). This method also rebuilds `_awaiting_disk`.
         """
         max_bytes = self._settings.partition_max_bytes
         entries: dict[FetchKey, FetchPartition] = {}
@@ -530,15 +576,20 @@ class LeaderFetcher:
             if self._limit is not None:
                 limit_bytes = self._limit.max_fetch_bytes(followed.partition, self._own.broker_id, max_bytes)
             offset = max(log.end_offset, followed.min_fetch_offset)
+            # (index, current leader epoch, fetch offset, last fetched epoch, log start offset, maximum bytes)
             entries[key] = (key[1], followed.epoch, offset, log.last_epoch, log_start, limit_bytes)
         return entries
 
     # -- durability ----------------------------------------------------------------------------------------------------
 
     async def _until_durable(self) -> None:
-        """Wait until the fetched records are synced, if the flush mode requires it. Failed logs are skipped.
+        """Wait until the fetched records are synced, if the flush mode requires it.
 
-        A partition that takes longer than `_SLOW_SYNC_S` is delayed instead.
+        The next fetch tells the leader that these records are safe, so it must not be sent earlier.
+
+        Each partition adopts the leader's high watermark and log start when its sync completes. A failed log is skipped.
+        A partition that takes longer than `_SLOW_SYNC_S` is added to `_slow` and delayed. Later rounds do not wait
+        for it, but end its delay once they find it synced.
         """
         deadline = self._loop.time() + _SLOW_SYNC_S
         # Fire slightly late, so that the deadline has passed at any clock resolution.
@@ -626,6 +677,10 @@ class LeaderFetcher:
         return False
 
     def _room_granted(self, followed: _Followed) -> None:
+        """End a partition's wait for room early, at the request of `CopyRoom`.
+
+        A slow partition stays delayed until it is synced.
+        """
         if followed.awaits_room and followed.key not in self._slow:
             followed.awaits_room = False
             followed.delayed_until = 0.0
@@ -674,6 +729,7 @@ class LeaderFetcher:
         if row.error_code:
             self._handle_error(followed, ErrorCode(row.error_code), row)
             return
+        # The mark is removed only at the end, so every early return below makes the leader send the row's offsets again.
         self._unapplied[key] = None
         try:
             if row.diverging is not None:
@@ -699,6 +755,7 @@ class LeaderFetcher:
     def _apply_row(self, followed: _Followed, row: FetchedPartition, sent_at: float) -> bool:
         """Apply a row's records and offsets. Return False if the row must be fetched again. Raises KafkaError."""
         partition = followed.partition
+        # The leader has deleted the records against which this log's uncommitted end could have been checked.
         if row.log_start_offset > partition.high_watermark and _may_lack_marker(
             partition, row.log_start_offset
         ):
@@ -739,6 +796,11 @@ class LeaderFetcher:
     def _truncate_diverging(
         self, followed: _Followed, diverging: tuple[int, int], leader_high_watermark: int
     ) -> None:
+        """Remove the records that the leader does not have. Raises KafkaError.
+
+        `diverging` is the last epoch that the logs may share, and the offset at which it ends on the leader. If the
+        truncation would remove committed records and the `TruncationGuard` forbids that, the partition is delayed instead.
+        """
         partition = followed.partition
         diverging_epoch, leader_end = diverging
         offset = truncation_offset(partition.log, diverging_epoch, leader_end)
@@ -756,6 +818,7 @@ class LeaderFetcher:
         followed.requested = False  # the next request checks the shorter log for gaps
 
     def _learn_tier(self, followed: _Followed, update: TierUpdate, sent_at: float) -> None:
+        """Adopt what the leader reports about the records in the bucket. `sent_at` is the time of the request."""
         # Date the reported ages from the request, so that a delayed response cannot make records look younger.
         elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
         followed.partition.start_tiering().learn(update, self._clock.now_ms() - elapsed_ms)
@@ -763,9 +826,13 @@ class LeaderFetcher:
             self._holding[followed.key] = None
 
     def _restart_at_first_batch(self, followed: _Followed, row: FetchedPartition) -> bool:
-        """Restart an empty log at the start of the first batch, if DeleteRecords has put the log start inside that batch.
+        """Move an empty log back to the start of the first fetched batch, if that batch begins before the log.
 
-        Returns whether the records must be fetched again. Raises KafkaError.
+        For example, DeleteRecords has moved the leader's log start to 15, inside a batch with the offsets 10 to 19. This
+        log starts at 15 too, but receives the whole batch. It must restart at 10 to store the batch, and must still fetch
+        from 15, because the leader rejects lower offsets.
+
+        Returns whether the log was restarted, in which case the records must be fetched again. Raises KafkaError.
         """
         log = followed.partition.log
         if log.size_bytes or len(row.records) < HEADER_SIZE:
@@ -821,7 +888,11 @@ class LeaderFetcher:
             self._delay(followed, self._settings.backoff_s)
 
     def _handle_moved_to_tier(self, followed: _Followed, row: FetchedPartition, update: TierUpdate) -> None:
-        """Restart the log after the tiered records, first reading the state at that offset from the bucket if needed."""
+        """Restart the log after the records in the bucket, because the leader no longer has the fetch offset on its disk.
+
+        The follower skips those records, but needs the state that they produce: the leader epochs and the producers'
+        sequence numbers and transactions (`TailState`). The branches below differ in where that state comes from.
+        """
         log_start = row.log_start_offset
         if update.start is not None:
             # The response includes the state.
@@ -911,16 +982,22 @@ class _Followed:
         self.leader_log_start = 0
         """The log start in the leader's last response. It is adopted once the fetched records are synced."""
         self.reported_log_start = -1
-        """The log start in the last fetch entry. Local retention moves the log start without notifying the fetcher."""
+        """The log start in the last fetch entry.
+
+        Retention moves the log start without notifying the fetcher, which compares it with this value to notice the
+        change.
+        """
         self.min_fetch_offset = 0
-        """The leader's log start if it lies inside a batch, because the leader rejects lower offsets."""
+        """The lowest offset to fetch. It is 0 unless `LeaderFetcher._restart_at_first_batch` has moved the log back."""
 
 
 def _may_lack_marker(partition: Partition, leader_log_start: int) -> bool:
-    """Return whether a transaction is open in a log that cannot be compared with the leader's.
+    """Return whether this log has an open transaction whose commit or abort marker it may never receive.
 
-    A leader has no epochs below its log start, so a log that ends there always seems to match. Its uncommitted records
-    may still take the offset of the transaction's marker, and the transaction would then stay open forever.
+    A leader detects a diverging follower by comparing epochs, but it keeps no epochs below its log start. A follower whose
+    log ends exactly there always seems to match, even if its last records came from a former leader and were never
+    committed. The current leader may have written the marker at one of those offsets. The follower would never fetch that
+    offset, so the transaction would stay open forever.
     """
     log = partition.log
     return (

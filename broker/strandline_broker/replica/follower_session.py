@@ -23,11 +23,18 @@ FetchKey = tuple[bytes, int]
 """(topic id, partition)"""
 
 _INITIAL_EPOCH = 0
+"""The session epoch of a full request, which tells the leader to create a new session."""
 _MAX_EPOCH = 2**31 - 1
+"""The session epoch is a signed 32-bit field."""
 
 
 class FollowerSession:
-    """The session with one leader."""
+    """The fetch session with one leader.
+
+    For each Fetch, the fetcher calls `request` to learn what to send, and `advance` when the response has arrived. An
+    *entry* is the part of a request for one partition, with its fetch offset, epochs and size limit. The *epoch* in this
+    class numbers the requests of the session, and has nothing to do with leader epochs.
+    """
 
     __slots__ = ("_epoch", "_id", "_sent")
 
@@ -48,9 +55,10 @@ class FollowerSession:
         self._sent.clear()
 
     def reset_if_known(self, key: FetchKey) -> None:
-        """Reset the session if it has a partition whose values the leader must send again.
+        """Reset the session if it includes this partition, so that the leader sends the partition's offsets again.
 
-        The leader sends each offset only once per session, and the partition has forgotten or ignored what was sent.
+        Within a session, the leader reports a value such as the high watermark only when it changes. A follower that has
+        ignored a response, or has taken a new role since, would otherwise never learn the current value.
         """
         if key in self._sent:
             self.reset()
@@ -63,7 +71,12 @@ class FollowerSession:
     def request(
         self, changed: Mapping[FetchKey, FetchPartition], dropped: Iterable[FetchKey]
     ) -> SessionRequest:
-        """Return the next request. Without a session, `changed` must contain all partitions."""
+        """Return the session's fields for the next request, and remember its entries as sent.
+
+        `changed` has the entries that may have changed. Those that equal the last entry sent are left out. `dropped` names
+        the partitions that the leader is to remove from the session. Unless the session is `established`, the request is a
+        full one, so `changed` must contain all partitions and `dropped` is ignored.
+        """
         if self._epoch == _INITIAL_EPOCH:
             self._sent = dict(changed)
             return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(changed), [])
@@ -87,6 +100,7 @@ class FollowerSession:
             self._id = 0
             self.reset()
         elif session_id != self._id or self._epoch == _INITIAL_EPOCH:
+            # The leader has created a session, so the following requests can be incremental.
             self._id = session_id
             if self._sent:  # otherwise the session was reset while the request was in flight
                 self._epoch = 1
@@ -101,7 +115,9 @@ class SessionRequest(NamedTuple):
     session_id: int
     session_epoch: int
     topics: list[tuple[bytes, list[FetchPartition]]]
+    """The entries to send, grouped by topic id."""
     forgotten: list[tuple[bytes, list[int]]]
+    """The indexes of the partitions to remove from the session, grouped by topic id."""
 
 
 def _by_topic(entries: Mapping[FetchKey, FetchPartition]) -> list[tuple[bytes, list[FetchPartition]]]:

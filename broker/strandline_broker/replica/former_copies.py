@@ -1,12 +1,19 @@
 """Decides when to delete a replica that was reassigned to other brokers, and records the deletion.
 
-A reassignment removes a replica once its successors are in sync. The log stays on disk until the cluster state shows that
-it is no longer needed:
+A reassignment removes this broker from a partition's replicas once the new replicas are in sync. The log that remains on
+this broker's disk is a *former copy*. The replica manager deletes it only when the cluster state shows that no other
+broker can need it:
 
     served ──removed from the replicas──▶ closed ──`may_delete`──▶ recorded in `given-up.json` ──▶ deleted
 
-The record protects against a PartitionSet that is restored from a backup. Such a state may list this broker as in sync
-with its current log generation, and the broker could then be elected with an empty log. While the record exists:
+The record, which has the leader epoch at the time of the deletion, protects against this sequence:
+
+1. An administrator backs up the PartitionSet, the object that lists the partition's replicas and its ISR.
+2. The partition moves to other brokers, and this broker deletes its log.
+3. The backup is restored. It lists this broker as in sync, so this broker could be elected with an empty log.
+
+While the record exists, the broker therefore treats a state that assigns the partition to it as follows. The ELR is the
+list of replicas outside the ISR that may still be elected (KIP-966).
 
 | the cluster state | this broker |
 |---|---|
@@ -58,7 +65,11 @@ def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
 
 
 def is_new_replica(state: PartitionState, own: ReplicaRef, deleted_epoch: int) -> bool:
-    """Return whether a broker that deleted its replica in that epoch is now a new replica, outside the ISR and ELR."""
+    """Return whether `state` gives a partition back to a broker that deleted its replica in `deleted_epoch`.
+
+    That requires a state that is not older than the deletion, and that does not rely on the deleted records. The broker
+    must therefore be in neither the ISR nor the ELR. The caller has checked that the state assigns the partition here.
+    """
     return state.leader_epoch >= deleted_epoch and own not in state.isr and own not in state.elr
 
 
@@ -66,7 +77,7 @@ class FormerCopies:
     """The persistent record of the leader epoch in which each former replica on this volume was deleted."""
 
     def __init__(self, disk: Disk) -> None:
-        """Load the records. Raises DiskError."""
+        """Load the records. A damaged file is logged and treated as empty. Raises DiskError."""
         self._disk = disk
         self._is_full = False  # so that a full file is logged only once
         self._epochs: dict[PartitionId, int] = {}
@@ -93,7 +104,10 @@ class FormerCopies:
     def ended(
         self, states: Iterable[tuple[PartitionId, PartitionState]], own: ReplicaRef
     ) -> list[PartitionId]:
-        """Return the recorded partitions in `states` for which this broker starts a new replica."""
+        """Return the partitions whose records are no longer needed, because this broker starts a new replica of them.
+
+        `states` are partitions that are assigned to this broker. This method changes nothing; pass its result to `forget`.
+        """
         if not self._epochs:
             return []
         return [
@@ -103,9 +117,11 @@ class FormerCopies:
         ]
 
     def note(self, given_up: Mapping[PartitionId, int], purged_ids: Container[UUID] = ()) -> bool:
-        """Record replicas before they are deleted, and drop the records of purged topics.
+        """Durably record replicas that are about to be deleted. Raises DiskError.
 
-        Returns False if the file is full. Raises DiskError.
+        `given_up` has the current leader epoch of each partition. The same write drops the records of the topics in
+        `purged_ids`, which are permanently deleted. Returns False if the file would exceed `MAX_ENTRIES`. Nothing is
+        recorded then, so the caller must keep the replicas.
         """
         epochs = {key: epoch for key, epoch in self._epochs.items() if key[0] not in purged_ids}
         epochs.update(given_up)
@@ -134,7 +150,7 @@ class FormerCopies:
 
 
 def encode(epochs: Mapping[PartitionId, int]) -> bytes:
-    """Return the content of the file."""
+    """Return the content of `GIVEN_UP_FILE`: JSON with the epochs by topic id and partition index, and a checksum."""
     topics: dict[str, dict[str, int]] = {}
     for (topic_id, index), epoch in epochs.items():
         topics.setdefault(str(topic_id), {})[str(index)] = epoch

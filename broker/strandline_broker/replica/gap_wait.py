@@ -1,8 +1,12 @@
 """Decides how long a replica waits at a replay gap, and reports the wait (design section 6.7).
 
-A *replay gap* is a damaged range that was skipped when the producer state was rebuilt from the log. The range may hold the
-batch that a producer is about to retry, or the first batch of an open transaction. The replica therefore rejects idempotent
-writes, and its last stable offset stays at the gap. No timeout ends this wait:
+A replica needs its *producer state*, the sequence numbers and open transactions of its producers, to detect duplicates and
+to serve `read_committed` consumers. After a restart or a truncation, it rebuilds that state by *replaying* the log. If the
+replay meets damaged bytes, it skips them, and the skipped offsets are a *replay gap*.
+
+The gap may hold a batch that a producer is about to retry, or the first batch of an open transaction. The replica would
+then store a duplicate, or expose uncommitted records. It therefore rejects idempotent writes, and keeps its last stable
+offset at the gap, while `replica.repair` looks for an intact (*good*) copy of the range. No timeout ends this wait:
 
 | event | outcome |
 |---|---|
@@ -11,8 +15,9 @@ writes, and its last stable offset stays at the gap. No timeout ends this wait:
 | every replica and the bucket have responded to the leader without a good copy | the leader gives up |
 | the Cluster's annotation `strandline.io/accept` names the incident | every replica with these gaps gives up |
 
-A replica that has given up uses its incomplete state, and still retries the repair. The decision is not stored, so it is
-made again after a restart.
+The *incident* is a short name for the gaps, which the reported problem shows to the administrator. A replica that has
+given up accepts the risks above and continues with its incomplete state, but it still retries the repair. The decision is
+not stored, so it is made again after a restart.
 """
 
 from __future__ import annotations
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _PROBLEM_KEY: Final = "replay gap"
+"""Distinguishes this problem from other reasons for which the same partition may be reported as unavailable."""
 
 
 class GapWaits:
@@ -50,9 +56,10 @@ class GapWaits:
     def update(
         self, partition: Partition, lost: Collection[DamagedRange], unavailable: Sequence[str]
     ) -> None:
-        """Give up if the module's table says so, and report whether a leader still waits.
+        """End a replica's wait if no repair can come or an administrator has accepted the risk, and update its problem.
 
-        `lost` are the ranges without a good copy. `unavailable` names the sources that have not responded.
+        `lost` are the damaged ranges of which no source has a good copy. `unavailable` names the brokers, or the bucket,
+        that may have one but have not responded. The problem is reported while a leader waits, and is cleared otherwise.
         """
         log = partition.log
         if log.awaits_repair and not log.failed:
@@ -98,14 +105,21 @@ def describe_wait(partition: Partition, unavailable: Sequence[str]) -> WaitDescr
 
 
 def _incident(partition: Partition) -> str:
-    """Return the name under which exactly the current gaps are given up. It is the same after a restart."""
+    """Return the name that an administrator puts in the annotation to end the wait, such as "gap-1a2b3c4d".
+
+    The name is a hash of the partition and the offsets of its gaps. It is therefore the same after a restart, and an
+    annotation that was left in place does not accept damage that appears later at other offsets.
+    """
     offsets = [gap.first_offset for gap in partition.log.replay_gaps]
     identity = f"{partition.topic_id.hex()} {partition.index} {offsets}"
     return "gap-" + hashlib.sha256(identity.encode()).hexdigest()[:8]
 
 
 def _are_gaps_lost(log: Log, lost: Collection[DamagedRange]) -> bool:
-    """Return whether every gap is explained by damage, and none of that damage has a good copy."""
+    """Return whether no gap can be repaired, because all damaged ranges in all gaps are in `lost`.
+
+    A gap in which no damaged range has been identified does not count as lost.
+    """
     for gap in log.replay_gaps:
         ranges = log.damage_in(gap)
         if not ranges or any(damaged not in lost for damaged in ranges):
@@ -114,10 +128,12 @@ def _are_gaps_lost(log: Log, lost: Collection[DamagedRange]) -> bool:
 
 
 def _give_up(partition: Partition, reason: str) -> None:
+    """Stop waiting for a repair, and continue with the producer state that the intact batches provide."""
     log = partition.log
     first_offset = log.replay_gaps[0].first_offset
     logger.error("%r: no longer waiting for offset %d, because %s", partition, first_offset, reason)
-    # A replay that stopped at a corrupt header has also skipped intact batches, which a verification has found since.
+    # If the first replay met a corrupt header, it could not find the next batch, so it skipped intact batches too. The
+    # verification of the damage has located those batches since, so a second replay can include them.
     try:
         log.replay_producers(first_offset, partition.high_watermark)
     except OSError as error:

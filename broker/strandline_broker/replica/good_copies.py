@@ -1,9 +1,16 @@
-"""Reads the records of a damaged range from a good copy: this volume, another replica or the bucket.
+"""Finds intact records with which `replica.repair` can overwrite a damaged range of a log.
 
-Replicas store identical batches, so the replacement of a range has exactly its size unless compaction has changed one of
-the copies. Other replicas are read with a consumer's Fetch request (KIP-392), which every version serves and which returns
-only committed records. Each batch must have a valid checksum and the leader epoch that this log has for its offset, which
-proves that it is the record that was damaged.
+A *good copy* is an undamaged instance of the same batches. It can come from two places:
+
+- The damaged bytes themselves, if only header fields that can be computed again are wrong (`restored_header`).
+- A `Source`, which is another replica or the bucket. `read_replacement` collects the batches from the sources.
+
+Replicas store identical batches, so the replacement normally has exactly the size of the damaged range. The sizes differ
+only if compaction has changed one of the copies, and `fitted` handles that case.
+
+Other replicas are read with a consumer's Fetch request (KIP-392), because brokers of every version serve it, and because
+it returns only committed records. Each batch must have a valid checksum, and the leader epoch that this log has for the
+batch's offset. An offset and a leader epoch identify a record, so this proves that the batch is the one that was damaged.
 """
 
 from __future__ import annotations
@@ -52,8 +59,11 @@ _BUCKET_TIMEOUT_S: Final = 60.0
 _READ_WAIT_MS: Final = 2000
 """How long the other broker may wait for the records to be committed, or for its read from the bucket."""
 _CONSUMER: Final = -1
+"""The replica id that marks a Fetch request as a consumer's."""
 _NO_SESSION: Final = -1
+"""The session epoch that tells the other broker not to create a fetch session."""
 _BEYOND_ANY_LOG: Final = 1 << 62
+"""An offset that no log reaches. A fetch at this offset tests whether a log is usable without reading any records."""
 _UNCHECKED_FIELDS: Final = struct.Struct(">qiib")
 """The fields of a batch that its checksum does not cover: base offset, length, leader epoch and magic byte."""
 _NO_COPY_ERRORS: Final = (
@@ -61,13 +71,14 @@ _NO_COPY_ERRORS: Final = (
     ErrorCode.CORRUPT_MESSAGE,
     ErrorCode.OFFSET_OUT_OF_RANGE,
 )
+"""The errors with which a broker reports that its batch is damaged too, or that it does not have the offset."""
 
 
 class Missing(Enum):
-    """Why a source has returned no batch."""
+    """Why a source has returned no batch. The difference matters, because records are lost only if no source has them."""
 
     UNAVAILABLE = "unavailable"
-    """The source may have a good copy."""
+    """The source cannot be read now. It may still have a good copy, so a later attempt may succeed."""
     NO_COPY = "no copy"
     """The source lacks the batch, or its copy is damaged too."""
 
@@ -80,7 +91,10 @@ class Replacement(NamedTuple):
 
 
 class Source:
-    """A copy of a partition, on another broker or in the `BUCKET`."""
+    """A place from which a partition's batches can be read: another broker, or the bucket if `broker_id` is `BUCKET`.
+
+    The first read from a broker opens a connection, so the caller must `close` the source.
+    """
 
     def __init__(
         self, partition: Partition, broker_id: int, connect: Callable[[int], Awaitable[PeerConnection]]
@@ -148,11 +162,13 @@ class Source:
         if len(row.records):
             return row.records
         if row.error_code == ErrorCode.KAFKA_STORAGE_ERROR:
-            # A log that cannot be opened may be intact. It returns this error for every offset.
+            # This error has two meanings. Either the batch is damaged there too, or the whole log is unusable for now and
+            # may be intact. Only in the second case does an offset that has no batch return the same error.
             beyond = await self._request(_BEYOND_ANY_LOG)
             if beyond is None or beyond.error_code == ErrorCode.KAFKA_STORAGE_ERROR:
                 return Missing.UNAVAILABLE
-        # A follower that has deleted its copy of tiered records redirects to the leader.
+        # The follower has committed this offset, but sent neither records nor an error. It has deleted its local copy of
+        # records that are in the bucket, and redirects consumers to the leader, which is this broker.
         is_deleted = not row.error_code and partition.is_leader and offset < row.high_watermark
         if is_deleted or row.error_code in _NO_COPY_ERRORS:
             return Missing.NO_COPY
@@ -216,11 +232,16 @@ def _continues_log(log: Log, header: BatchHeader, offset: int, *, is_first: bool
 
 
 def restored_header(log: Log, damaged: DamagedRange, data: bytes) -> bytes | None:
-    """Return the batch in `data` with a correct header, if only the fields outside its checksum are damaged."""
+    """Repair a batch without another copy, if only the fields outside its checksum are damaged. Otherwise return None.
+
+    `data` is the content of the damaged range. A valid checksum proves that it is one batch with intact records. The base
+    offset, length, leader epoch and magic byte can then be derived from the range and from the log's epochs.
+    """
     if not crc_ok(memoryview(data)):
         return None
     header = read_header(data)
-    # If the batch fills the damaged offsets, only one base offset is possible. Otherwise the stored one must fit.
+    # This is the highest base offset at which the batch still ends within the range. If it equals the start of the range,
+    # no other base offset is possible. Otherwise the stored base offset is used, provided that it fits.
     last_base_offset = damaged.end_offset - header.last_offset_delta - 1
     base_offset = damaged.first_offset if damaged.first_offset == last_base_offset else header.base_offset
     epoch = log.epochs.epoch_of(max(base_offset, log.start_offset))  # no epoch is kept below the log start
@@ -230,9 +251,10 @@ def restored_header(log: Log, damaged: DamagedRange, data: bytes) -> bytes | Non
 
 
 async def read_replacement(damaged: DamagedRange, sources: Sequence[Source]) -> Replacement | Missing:
-    """Collect the batches of a range, each from the first source that has a good copy of it.
+    """Collect the batches of a damaged range, each from the first source that has a good copy of it.
 
-    The result is incomplete if it is too large for a repair in place.
+    If some batch cannot be read from any source, the result is the reason. Reading stops once the batches exceed
+    `MAX_BATCH_BYTES`, which is the most that a repair overwrites in place, so a larger result may be incomplete.
     """
     batches: list[bytes] = []
     names: dict[str, None] = {}

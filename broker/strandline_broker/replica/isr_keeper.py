@@ -1,9 +1,19 @@
 """Writes a leader's ISR changes to the cluster store.
 
-One task per broker adds followers that have caught up, removes followers that lag or are draining, and steps down when a
-log has failed. It also clears the flag `recovering` and requests new leader epochs (ADR 0011). The task decides from
-`Leadership` and from the Leases in the view. It writes one patch per PartitionSet, conditional on the partition epochs
-that the decision was based on. Safety depends on this order (design section 3.4):
+In Kafka, a leader sends ISR changes to the controller. Here, it writes them to the *cluster store* itself, which on
+Kubernetes is the API server. The states of up to 100 partitions of a topic are stored in one object, a PartitionSet, also
+called a *slice*. The broker reads the store through its *view*, a cache that may lag behind the broker's own writes.
+
+One `IsrKeeper` task runs on each broker. It adds followers that have caught up, removes followers that lag or whose broker
+is draining, and gives up a leadership when the log has failed. It also clears the flag `recovering` and requests new
+leader epochs (ADR 0011). It never decides that a broker is dead, which is the controller's job.
+
+The task works in *rounds*. A round decides which changes are needed, and sends one patch for each PartitionSet. The patch
+is conditional on the partition epochs that the decision was based on, so the store rejects an outdated decision.
+
+A write may be applied even if its response never arrives. A leader therefore registers each change as an *attempt* with
+its `Leadership` before it sends the change. From then on, the high watermark also waits for the members of the attempted
+ISR. Safety depends on this order (design section 3.4):
 
     decide ──▶ register the attempt ──▶ persist it, if it adds a member ──▶ send it to the store
        ──stored──▶ confirmed when the view shows it
@@ -13,9 +23,8 @@ that the decision was based on. Safety depends on this order (design section 3.4
 An attempt that adds a member is persisted first, because a leader that resumes its epoch after a clean stop must keep
 waiting for a member that the store may have added. Removals need no record, because the persisted ISR includes all their
 members. `isr-attempts.json` is replaced atomically and contains one JSON object:
-{"version": 1, "attempts": [{"topicId", "partition", "state"}]}.
 
-Only the controller decides whether a broker is dead.
+    {"version": 1, "attempts": [{"topicId", "partition", "state"}]}
 """
 
 from __future__ import annotations
@@ -62,14 +71,22 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 WRITE_TIMEOUT_S = 10.0
+"""After this long without a response, the outcome of a write counts as unknown."""
 RETRY_MAX_S = 1.0
+"""The longest backoff after a round has failed."""
 WRITE_CONCURRENCY = 4
-# A full scan is expensive, so the next one is delayed by this much per led partition.
+"""The number of patches that may be in flight at once."""
+# A full scan, which checks every led partition, is expensive. A requested scan therefore starts no sooner after the
+# previous one than this long for each led partition, which is one second for a thousand partitions.
 _SCAN_PAUSE_PER_PARTITION_S = 0.001
 
 
 class _Change(NamedTuple):
-    """The new state of one partition. `partition` is None if its log could not be opened, or for `OldLogs`."""
+    """The new state of one partition.
+
+    `partition` is the replica whose attempt is withdrawn if the store rejects the change. It is None for changes that have
+    no attempt to withdraw: those for a log that could not be opened, and those that `OldLogs` proposes.
+    """
 
     partition: Partition | None
     state: PartitionState
@@ -82,11 +99,11 @@ class _SliceChanges(NamedTuple):
     changes: dict[int, _Change]
 
 
-_Due = dict[str, _SliceChanges]
+_ChangesBySlice = dict[str, _SliceChanges]
 """The changes of one round, by the name of the PartitionSet."""
 
 
-def _add_change(due: _Due, slice_: PartitionSet, index: int, change: _Change) -> None:
+def _add_change(due: _ChangesBySlice, slice_: PartitionSet, index: int, change: _Change) -> None:
     if slice_.name not in due:
         due[slice_.name] = _SliceChanges(slice_, {})
     due[slice_.name].changes[index] = change
@@ -98,6 +115,9 @@ class IsrKeeper:
     `led` yields the partitions that this broker leads or must step down from, optionally restricted to given keys.
     `unusable` yields the partitions that it should lead but whose logs it cannot use. `old_logs` proposes changes for
     partitions that it does not lead.
+
+    `lag_max_s` returns the current `replica.lag.time.max.ms` in seconds. `persist` writes the content of `ATTEMPTS_FILE`,
+    and is run in a thread through `run_blocking`.
     """
 
     def __init__(
@@ -153,7 +173,12 @@ class IsrKeeper:
         self._wake.set()
 
     async def run(self) -> None:
-        """Maintain the ISRs until cancelled. Store and disk errors are retried."""
+        """Maintain the ISRs until cancelled. Store and disk errors are retried.
+
+        Most rounds check only the partitions that were passed to `wake`. A *full scan* checks all partitions. It runs on
+        request, after a failed round, and twice in each `replica.lag.time.max.ms`. The periodic scan is needed because a
+        follower that has stopped fetching causes no call of `wake`.
+        """
         backoff = Backoff(self._rng, cap_s=RETRY_MAX_S)
         loop = asyncio.get_running_loop()
         while True:
@@ -193,11 +218,11 @@ class IsrKeeper:
         """
         live = live_brokers(self._view)
         # Step-downs go first because they need no disk write, and a disk failure may be their cause.
-        succeeded = await self._write_all(self._step_downs(live, keys))
+        succeeded = await self._write_all(self._step_down_changes(live, keys))
         old_log_changes = self._old_log_changes(live, keys)
         if old_log_changes:
             succeeded &= await self._write_all(old_log_changes)
-        isr_changes = self._attempt_changes(live, keys)
+        isr_changes = self._register_attempts(live, keys)
         if isr_changes:
             await self._persist_attempts()
             succeeded &= await self._write_all(isr_changes)
@@ -212,9 +237,9 @@ class IsrKeeper:
         topic = self._view.visible_or_hidden(topic_id)
         return topic.partition_set(index) if topic is not None else None
 
-    def _attempt_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
+    def _register_attempts(self, live: Live, keys: Collection[PartitionId] | None) -> _ChangesBySlice:
         """Register the changes that the led partitions need as attempts, and return them."""
-        due: _Due = {}
+        due: _ChangesBySlice = {}
         led = self._led_among(keys)
         if keys is None:
             self._led_count = len(led)
@@ -228,9 +253,13 @@ class IsrKeeper:
                 _add_change(due, slice_, index, _Change(partition, state))
         return due
 
-    def _step_downs(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
-        """Return the changes that give up the leaderships that this broker cannot exercise."""
-        due: _Due = {}
+    def _step_down_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _ChangesBySlice:
+        """Return the changes that give up the leaderships that this broker cannot exercise.
+
+        A partition is *unfit* if its log is open, but this broker has stopped leading and must not lead again in the same
+        epoch. It is *unusable* if the log cannot be opened or was deleted. Only a full scan looks for unusable partitions.
+        """
+        due: _ChangesBySlice = {}
         for key, partition in self._led_among(keys):
             if partition.leadership is None and partition.unfit_epoch >= 0:
                 self._step_down_unfit(due, key, partition, live)
@@ -239,7 +268,9 @@ class IsrKeeper:
                 self._step_down_unusable(due, key, live)
         return due
 
-    def _step_down_unfit(self, due: _Due, key: PartitionId, partition: Partition, live: Live) -> None:
+    def _step_down_unfit(
+        self, due: _ChangesBySlice, key: PartitionId, partition: Partition, live: Live
+    ) -> None:
         """Add the change that ends the epoch in which this broker must not lead again."""
         _, index = key
         slice_ = self._slice_of(key)
@@ -248,12 +279,13 @@ class IsrKeeper:
         state = slice_.partition(index)
         if state.leader_epoch != partition.unfit_epoch:
             return  # that epoch has already ended
-        # A log that is not failed has been truncated and is usable again, so only the epoch must end.
+        # While the log is failed, this broker should also leave the ISR, so that it is not elected again (`step_down`).
+        # Otherwise the log has been truncated and works again, so it is enough to end the epoch (`depose`).
         min_isr = slice_.min_insync_replicas
         new = step_down(state, live=live, min_isr=min_isr) if partition.log.failed else depose(state)
         _add_change(due, slice_, index, _Change(partition, new))
 
-    def _step_down_unusable(self, due: _Due, key: PartitionId, live: Live) -> None:
+    def _step_down_unusable(self, due: _ChangesBySlice, key: PartitionId, live: Live) -> None:
         """Add the change that gives up a partition whose log this broker cannot open or has deleted."""
         _, index = key
         slice_ = self._slice_of(key)
@@ -261,13 +293,17 @@ class IsrKeeper:
             return
         state = slice_.partition(index)
         new = step_down(state, live=live, min_isr=slice_.min_insync_replicas)
+        # If no other member is alive, this broker stays in the ISR. It would then be elected and step down endlessly.
         if state.leader in new.isr_ids:
             return  # this broker would be reelected endlessly
         _add_change(due, slice_, index, _Change(None, new))
 
-    def _old_log_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
-        """Return the changes that keep old logs from leading. None of them adds an ISR member, so none is an attempt."""
-        due: _Due = {}
+    def _old_log_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _ChangesBySlice:
+        """Return the changes that keep an outdated log from leading (`replica.old_logs`).
+
+        None of them adds an ISR member, so they need not be registered as attempts.
+        """
+        due: _ChangesBySlice = {}
         if self._old_logs is None:
             return due
         overdue_before = self._clock.monotonic() - self._lag_max_s()
@@ -286,7 +322,7 @@ class IsrKeeper:
                 _add_change(due, slice_, index, _Change(None, new))
         return due
 
-    async def _write_all(self, due: _Due) -> bool:
+    async def _write_all(self, due: _ChangesBySlice) -> bool:
         """Write all changes. Return False if a write must be retried after a backoff."""
         limit = asyncio.Semaphore(WRITE_CONCURRENCY)
         async with asyncio.TaskGroup() as group:
@@ -298,7 +334,12 @@ class IsrKeeper:
     def _decide(
         self, key: PartitionId, partition: Partition, leadership: Leadership, live: Live
     ) -> tuple[PartitionSet, PartitionState] | None:
-        """Register the change that a partition needs as an attempt, and return it with its PartitionSet."""
+        """Choose the next change of a led partition, and register it as an attempt.
+
+        Returns the PartitionSet and the new state to write, or None if nothing is to be written now. A change of the ISR
+        comes first, then any other change that the partition has requested, and last a write that settles earlier
+        attempts.
+        """
         slice_ = self._slice_of(key)
         if slice_ is None:
             return None
@@ -321,7 +362,8 @@ class IsrKeeper:
                 return slice_, new
         if not leadership.attempts:
             return None
-        # No write is due that would settle these attempts, and the high watermark may be waiting for a dead member of one.
+        # Earlier attempts have an unknown outcome, and no new write will settle them. The high watermark still waits for
+        # their members, one of which may be dead. Raising the partition epoch ensures that they can no longer succeed.
         new = supersede_writes(state)
         leadership.attempt(new)  # it adds no member, so it may be sent even if too many attempts are pending
         return slice_, new
@@ -396,6 +438,7 @@ class IsrKeeper:
                     )
         except (Conflict, NotFound, Invalid) as error:
             logger.info("ISR change of %s was rejected, re-evaluating: %s", slice_.name, error)
+            # The store rejects a patch as a whole, possibly because of a single partition, so all are decided again.
             self._rejected.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
                 unknown = self._unknown_outcomes.get((slice_.topic_id, index), ())
@@ -416,6 +459,7 @@ class IsrKeeper:
         return True
 
     def _record_stored(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
+        """Remember, count and log the changes that the store has accepted. They take effect when the view shows them."""
         for index, (_, state) in changes.items():
             key = (slice_.topic_id, index)
             self._stored[key] = state
@@ -446,7 +490,11 @@ class IsrKeeper:
 
 
 def _requested_change(partition: Partition, leadership: Leadership, live: Live) -> PartitionState:
-    """Return the state with the first change, other than of the ISR, that the partition needs, or the same state."""
+    """Return the state with the first change that the partition needs apart from its ISR, or the same state.
+
+    In order, these changes are: clearing the flag `recovering`, starting a new leader epoch because the tier can no longer
+    write to the bucket in this one, and passing the leadership to the replica that the tier has named.
+    """
     state, tier = leadership.state, partition.tier
     if partition.may_end_recovering:
         new = recovered(state, broker_id=partition.leader_id, leader_epoch=leadership.epoch)
@@ -470,7 +518,12 @@ def _requested_change(partition: Partition, leadership: Leadership, live: Live) 
 
 
 def _must_await_repair(partition: Partition, state: PartitionState, broker_id: int) -> bool:
-    """Return whether an added replica must stay out of the ISR, so that its reassignment drops no held records."""
+    """Return whether a replica that a reassignment adds must stay out of the ISR for now.
+
+    If the bucket has lost some records, the current replicas keep their local copies until the bucket is repaired. The new
+    replica may lack those records. Once it joined, the reassignment would finish and delete the old replicas, and with
+    them possibly the last copies.
+    """
     if partition.tier is None or not state.removing or broker_id not in state.adding:
         return False
     followers = (member for member in state.isr_ids if member != state.leader)

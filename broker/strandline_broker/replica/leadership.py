@@ -3,6 +3,10 @@
 `Partition` owns a `Leadership` while it leads, and `IsrKeeper` writes the ISR changes to the cluster store. This module
 does no I/O. Times are arguments, in seconds of one monotonic clock. The rules follow design section 3.4.
 
+The ISR is kept in the *cluster store*, which on Kubernetes is the API server. An ISR member is a pair of a broker id and a
+*log generation*. A broker's generation changes whenever its volume may have lost records, so a broker that returns with an
+empty volume is no longer the member that it was.
+
 **Follower progress.** The leader tracks a follower from its first fetch in this epoch at which their logs agree. Progress
 reported to another leader, in an earlier epoch or under another log generation is never used.
 
@@ -11,6 +15,9 @@ have applied it, and the controller may elect any member of the stored ISR. A re
 every member of the confirmed ISR and of every attempt has it. In effect, an addition applies as soon as it is attempted,
 and a removal applies only once it is confirmed. The high watermark does not advance while the confirmed ISR is smaller
 than the effective `min.insync.replicas`.
+
+For example, the ISR is {1, 2}, and leader 1 sends {1, 2, 3} to the store. The write times out, but the store may have
+applied it, so broker 3 could be elected at any moment. From the attempt on, no record is committed until broker 3 has it.
 
 **Joining the ISR.** A follower may join when all of these conditions are met:
 
@@ -45,7 +52,10 @@ if TYPE_CHECKING:
 MAX_ATTEMPTS = 8
 """Maximum number of ISR changes with an unknown outcome for one partition."""
 JOIN_WITHIN_S = 2.0
-"""A follower may join the ISR only this soon after its last fetch, because a dead broker would be fenced again."""
+"""A follower may join the ISR only this soon after its last fetch.
+
+A follower that has stopped fetching may be dead, and the controller would only have to remove it again.
+"""
 REJOIN_FIRST_S = 1.0
 REJOIN_MAX_S = 8.0
 """Backoff before a follower may rejoin the ISR. It doubles on each join and is reset once the follower stays in sync."""
@@ -107,8 +117,9 @@ class Follower:
     def count_send(self, offset: int) -> bool:
         """Count a response with the records from `offset` on. Return whether the leader should check them for damage.
 
-        A follower that cannot append damaged records fetches them again and again. The result is True for the 2nd, 4th,
-        8th and so on resend, so that the checks become ever rarer.
+        If the leader's copy of a batch is damaged, the follower rejects the batch and fetches the same offset again and
+        again. Repeated sends are therefore a sign of damage here, although they can have other causes. The result is True
+        for the 2nd, 4th, 8th and so on resend, so that the checks become ever rarer if they find nothing.
         """
         if offset != self._sent_offset:
             self._sent_offset, self._resends = offset, 0
@@ -135,7 +146,10 @@ class Follower:
 
 
 class CatchUp(NamedTuple):
-    """The last progress of a follower below the high watermark, for `replica.compaction`."""
+    """The last progress of a follower that is still below the high watermark.
+
+    `replica.compaction` keeps tombstones and transaction markers for such a follower for as long as it keeps advancing.
+    """
 
     log_end: int
     advanced_at: float
@@ -145,12 +159,16 @@ class CatchUp(NamedTuple):
 
 
 class Leadership:
-    """One leader epoch. `state` is the confirmed partition state, the newest that this broker has persisted."""
+    """What a leader knows during one leader epoch, and the rules by which it commits records and changes the ISR.
+
+    `state` is the *confirmed* partition state: the newest one that this broker has read from the store and saved to its
+    disk.
+    """
 
     __slots__ = (
-        "_counted",
-        "_counted_ids",
         "_own",
+        "_required_follower_ids",
+        "_required_followers",
         "alone",
         "attempts",
         "began_at",
@@ -171,10 +189,13 @@ class Leadership:
         self._own = own
         self.epoch = state.leader_epoch
         self.epoch_start = epoch_start
+        """The first offset of this epoch. A follower must reach it before it may join the ISR."""
         self.initial_end = epoch_start
         """The log end with which this leader began to serve, or -1 once all in-sync replicas have reached it.
 
-        Until then, the partition must stay marked as `recovering`. See `may_end_recovering`."""
+        A leader of a `recovering` partition may have taken records from the bucket that no follower has yet. The flag must
+        stay set until the followers have them. See `may_end_recovering`.
+        """
         self.began_at = now
         self.state = state
         self.min_isr = min_isr
@@ -183,14 +204,15 @@ class Leadership:
         self.followers: dict[int, Follower] = {}
         """The followers that have fetched in this epoch, by broker id."""
         self.catching_up: dict[int, CatchUp] = {}
+        """The followers below the high watermark, by broker id. `replica.compaction` maintains these entries."""
         # The followers that must have a record before it is committed. Recomputed when the ISR or the attempts change.
-        self._counted: tuple[ReplicaRef, ...] = ()
-        self._counted_ids: frozenset[int] = frozenset()
+        self._required_followers: tuple[ReplicaRef, ...] = ()
+        self._required_follower_ids: frozenset[int] = frozenset()
         self.alone = True
         """Whether the leader can commit records without waiting for any follower."""
         self.is_below_min_isr = False
         """Whether the confirmed ISR is smaller than `min_isr`, so that the high watermark must not advance."""
-        self._recount()
+        self._update_commit_requirements()
 
     def begin_at(self, offset: int) -> None:
         """Move the start of the epoch to `offset`, because the log was reset before any follower fetched from it."""
@@ -221,7 +243,7 @@ class Leadership:
         self.attempts = [
             attempt for attempt in self.attempts if attempt.partition_epoch > state.partition_epoch
         ]
-        self._recount()
+        self._update_commit_requirements()
 
     def attempt(self, state: PartitionState) -> bool:
         """Register an ISR change before it is sent. Return False if too many are pending, so it must not be sent."""
@@ -229,26 +251,34 @@ class Leadership:
             if len(self.attempts) >= MAX_ATTEMPTS:
                 return False
             self.attempts.append(state)
-            self._recount()
+            self._update_commit_requirements()
         return True
 
     def give_up(self, state: PartitionState) -> None:
         """Drop an attempt that the store has definitely rejected."""
         if state in self.attempts:
             self.attempts.remove(state)
-            self._recount()
+            self._update_commit_requirements()
 
-    def _recount(self) -> None:
+    def _update_commit_requirements(self) -> None:
+        """Recompute which followers must have a record before it is committed, and whether the ISR is large enough.
+
+        The results are stored because the high watermark needs them for every fetch, while the ISR rarely changes.
+        """
         members = high_watermark_replicas(self.state.isr, [attempt.isr for attempt in self.attempts])
-        self._counted, self._counted_ids = _others(members, self._own)
-        self.alone = not self._counted
+        self._required_followers, self._required_follower_ids = _members_except(members, self._own)
+        self.alone = not self._required_followers
         self.is_below_min_isr = not may_advance_high_watermark(self.state.isr, self.min_isr)
 
     def committed_end(self, own_end: int) -> int:
-        """Return the lowest log end of the leader and all required followers, or -1 while one of them is unknown."""
+        """Return the offset up to which the leader and all required followers have the log.
+
+        `own_end` is the leader's log end. The result is -1 while a required follower has not fetched in this epoch with
+        the log generation that the ISR lists, because nothing is known about that follower's log.
+        """
         end = own_end
         followers = self.followers
-        for broker_id, generation in self._counted:
+        for broker_id, generation in self._required_followers:
             follower = followers.get(broker_id)
             if follower is None or follower.generation != generation:
                 return _UNKNOWN
@@ -258,7 +288,7 @@ class Leadership:
 
     def counts(self, broker_id: int) -> bool:
         """Return whether this broker must have a record before the record is committed."""
-        return broker_id in self._counted_ids
+        return broker_id in self._required_follower_ids
 
     def fetched(
         self, broker_id: int, generation: int, log_end: int, log_start: int, leader_end: int, now: float
@@ -296,9 +326,8 @@ class Leadership:
         is_member = (follower.broker_id, follower.generation) in self.state.isr
         if follower.log_end < high_watermark:
             return is_member  # a member that lacks committed records must leave
-        return (
-            not is_member and follower.log_end >= self.epoch_start
-        )  # a follower that has caught up may join
+        # A follower outside the ISR may join once it has caught up.
+        return not is_member and follower.log_end >= self.epoch_start
 
     def lagging(self, leader_end: int, high_watermark: int, now: float, lag_max_s: float) -> list[int]:
         """Return the broker ids of the ISR members that have not caught up for longer than `lag_max_s`.
@@ -330,7 +359,11 @@ class Leadership:
         return now - max(follower.caught_up_at, self.began_at) > lag_max_s
 
     def low_watermark(self, own_start: int, live: Collection[int]) -> int:
-        """Return the lowest log start offset of the `live` replicas, or -1 while one of them has not reported it."""
+        """Return the lowest log start offset among the replicas, or -1 while one of them has not reported its own.
+
+        DeleteRecords waits for this offset. `own_start` is the leader's log start, and only followers in `live` are
+        included.
+        """
         low = own_start
         for broker_id in self.state.replicas:
             if broker_id == self._own.broker_id or broker_id not in live:
@@ -343,10 +376,12 @@ class Leadership:
 
     @property
     def may_end_recovering(self) -> bool:
-        """Whether the partition is marked as `recovering` and all in-sync replicas have the aligned log.
+        """Whether the partition is marked as `recovering`, and the leader may now clear that flag.
 
-        The ISR must also be large enough that no replica outside it is eligible for election. Such a replica could lack
-        the records and would not know that it must read them from the bucket. Replicas that join later have them.
+        The flag tells a new leader to take missing records from the bucket. It must stay while any replica that could be
+        elected lacks the records with which this leader began. `Partition.advance_high_watermark` sets `initial_end` to -1
+        when all in-sync replicas have them. It does so only while the ISR has its minimum size, and then no replica
+        outside the ISR can be elected. Replicas that join later have the records too.
         """
         return self.state.recovering and self.initial_end < 0
 
@@ -357,7 +392,9 @@ class Leadership:
 
 
 @lru_cache(maxsize=1_024)
-def _others(members: frozenset[ReplicaRef], own: ReplicaRef) -> tuple[tuple[ReplicaRef, ...], frozenset[int]]:
+def _members_except(
+    members: frozenset[ReplicaRef], own: ReplicaRef
+) -> tuple[tuple[ReplicaRef, ...], frozenset[int]]:
     """Return the members other than `own`, and their broker ids. Thousands of partitions share a few cached results."""
     others = tuple(sorted(members - {own}))
     return others, frozenset(ref.broker_id for ref in others)

@@ -1,23 +1,31 @@
-"""Reconciles the partitions of this broker with the cluster store.
+"""Opens, closes and deletes this broker's replicas, and makes each of them a leader or a follower.
 
-The manager is level-triggered. `reconcile` compares the view with the open partitions and makes each of them a leader, a
-follower (`Fetchers`) or idle. Topics and leadership come only from the view; the manager never elects a leader.
+The *cluster store*, which on Kubernetes is the API server, says which brokers host each partition and which one leads it.
+The *view* is this broker's cached copy of that state. `ReplicaManager.reconcile` compares the view with the open
+partitions, and gives each of them its *role*: leader, follower (`Fetchers`) or idle. It acts on the current state and not
+on events, so it does not matter if it misses intermediate states. The manager never elects a leader itself. Request
+handlers also use the manager to look up a `Partition`.
 
-A cluster state is persisted before it is applied, and a partition is led only in an epoch that was assigned to this
-incarnation and log generation (design sections 3.3 and 3.4). Data is deleted only when `ClusterState` lists the topic id
-as purged, or when a PartitionSet shows that other brokers have taken over the partition (`replica.former_copies`). If a
-PartitionSet is merely absent, its logs stay on disk as strays.
-
-Hidden partitions (design section 6.3) have the same roles as visible ones. They are missing from `by_key`, `find`,
-`partition` and iteration, so no client request reaches them.
-
-One pass of `reconcile` has these steps:
+One *pass* of `reconcile` has these steps:
 
 1. Persist the cluster state, and find the partitions that it assigns to this broker (`replica.assignments`).
 2. Close the logs that are no longer assigned, and give each changed partition its role (`replica.roles`).
 3. Open the assigned logs that are closed (`replica.opening`). If that fails, the partition returns KAFKA_STORAGE_ERROR. A
    log that may be older than the cluster state assumes must pass the checks of `replica.old_logs`.
 4. Delete the logs that are no longer needed.
+
+Three rules protect the data (design sections 3.3 and 3.4):
+
+- A cluster state is written to disk before it is applied, so that a restarted broker never acts on an older one.
+- The broker leads only in an epoch that was assigned to its incarnation and its log generation. An *incarnation* is one
+  run of the broker's process. The *log generation* changes whenever the volume may have lost records.
+- A log is deleted only when `ClusterState` lists its topic as *purged*, which means permanently deleted, or when other
+  brokers have taken over the partition (`replica.former_copies`). If a partition is merely absent from the view, its log
+  stays on disk.
+
+A deleted topic can be undeleted until it is purged. In the meantime its partitions are *hidden* (design section 6.3). They
+have the same roles as visible ones, but they are missing from `by_key`, `find`, `partition` and iteration, so no client
+request reaches them.
 """
 
 from __future__ import annotations
@@ -79,7 +87,9 @@ class TopicReplicas:
         self.internal = name in INTERNAL_TOPICS
         self.topic_id = topic_id
         self.config: dict[str, str] | None = None
+        """The topic's configuration as it was last read from the view, to detect changes. None before the first read."""
         self.log_config = LogConfig()
+        """The last valid configuration in parsed form. All logs of the topic share this object."""
         self.partitions: dict[int, Partition] = {}
 
 
@@ -88,11 +98,15 @@ class _Replica:
     """What the manager remembers about one local replica. Unlike a `Partition`, it survives the closing of the log."""
 
     overruled_epoch: int = -1
-    """The leader epoch in which a rollback overruled the log, or -1. The replica has no role until a higher epoch."""
+    """The leader epoch in which `ReplicaManager.overrule` cut this log, or -1. The replica has no role until a higher one.
+    """
     unfit_epoch: int = -1
     """While the log is closed: the epoch in which this broker must not lead again, or -1."""
     reported_end: int | None = None
-    """While the log is closed or has failed: the end offset that this broker had reported to other brokers."""
+    """The log end that other brokers believe this replica to have, kept while the log is closed or has failed.
+
+    When the log is opened again, a lower end shows that records were lost. None while the `Partition` knows the value.
+    """
     lacks_reported_records: bool = False
     """Whether the log ends below an end offset that it had reported. It then stays out of service until a restart."""
     counted_replicas: tuple[int, ...] = ()
@@ -154,10 +168,15 @@ class ReplicaManager:
         open_blocking: Callable[[Callable[[], object]], Awaitable[object]] | None = None,
         has_bucket: bool = False,
     ) -> None:
-        """Create a manager without open partitions. `attempts` are the ISR changes persisted before the last stop.
+        """Create a manager without open partitions.
 
-        `run_blocking` runs jobs one at a time, and `open_blocking` may run several at once. `persist_view` returns a job
-        that persists the current cluster state. With `has_bucket`, logs are tiered if their topic allows it.
+        `resumable_incarnation` is the previous incarnation if this process may continue to lead in its epochs, which
+        requires a clean stop. Otherwise it is None. `attempts` are the ISR changes that the previous incarnation had
+        sent to the store without learning their outcome (`replica.isr_keeper`).
+
+        `run_blocking` runs disk jobs one at a time. `open_blocking` runs the jobs that open logs, and may run several at
+        once. `persist_view` returns a job that writes the current cluster state to disk. With `has_bucket`, logs are
+        tiered if their topic allows it.
         """
         self._broker_id = broker_id
         self._own_ref = ReplicaRef(broker_id, generation)
@@ -179,11 +198,15 @@ class ReplicaManager:
         self.on_store_update: Callable[[Collection[PartitionId]], None] = _ignore
         """Called when a partition has a change for the store. Set it before partitions are opened."""
 
+        # Held during a pass, and by the other coroutines that close, truncate or reopen logs. No pass can therefore give a
+        # partition a role while such a coroutine waits for the disk.
         self._reconciling = asyncio.Lock()
         self._opens_logs = True  # False during shutdown
-        self._has_purged = True  # False while a failed deletion awaits its retry
+        self._are_deletions_complete = True  # False while a failed deletion awaits its retry
+        # The attempt to leave the cluster in which this broker has retired, or 0. See `retirement_round`.
         self._retired_round = 0
-        # The view's version and the scope from which the assignments were derived. -1 and None before the first pass.
+        # The assignments were derived from this version of the view, and from these broker-wide conditions (`Scope`).
+        # The values are -1 and None before the first pass.
         self._persisted_version = -1
         self._scope: Scope | None = None
         self._assignments = Assignments(broker_id, view, former_copies)
@@ -201,7 +224,7 @@ class ReplicaManager:
         # Pending work, so that a pass need not scan all partitions. The dicts without values are ordered sets.
         self._closed: dict[PartitionId, None] = {}  # assigned, but not open
         self._unopened = UnopenedLogs()  # closed, because opening has failed
-        self._due: dict[PartitionId, None] = {}  # the role must be chosen again
+        self._due: dict[PartitionId, None] = {}  # "due": the role must be chosen again
         self._awaiting_disk: dict[PartitionId, Log] = {}  # leads once its file changes are done
         self._closing: dict[PartitionId, _Closing] = {}
         self._to_set_aside: dict[PartitionId, None] = {}  # moves to a `-diverged` directory
@@ -238,7 +261,13 @@ class ReplicaManager:
         return sum(len(topic.partitions) for topic in self._hidden.values())
 
     def take_inheriting(self) -> list[Partition]:
-        """Return the partitions that may have `Partition.inherited_transactions`, and stop tracking those without any."""
+        """Return the led partitions that may have open transactions which no coordinator will end.
+
+        A coordinator skips a hidden partition when it ends a transaction, so the transaction stays open there. A new
+        leader of a topic that may have been hidden therefore *inherits* the open transactions
+        (`Partition.inherited_transactions`), and the caller must resolve them. Partitions that have none left are dropped,
+        and later calls do not return them.
+        """
         # A leader reports no inherited transactions until it serves its log, so it must be checked again later.
         inheriting = {
             key: partition
@@ -276,9 +305,10 @@ class ReplicaManager:
 
     @property
     def may_be_resumed(self) -> bool:
-        """Whether the next incarnation may resume the current leader epochs after a clean stop.
+        """Whether the next incarnation may continue to lead in the current leader epochs after a clean stop.
 
-        It may not if this broker has stepped down in a current epoch or has retired, because it would not remember that.
+        It may not if this broker has stepped down in a current epoch or has retired. The next incarnation would not know
+        about that, and would lead a partition that it must not lead.
         """
         stepped_down = (
             any(replica.unfit_epoch >= 0 for replica in self._replicas.values())
@@ -334,7 +364,11 @@ class ReplicaManager:
         return KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def is_about_to_lead(self, key: str | bytes, index: int) -> bool:
-        """Return whether this broker is about to lead a partition according to the newest cluster state."""
+        """Return whether the view names this broker as a partition's leader, and only the next pass is missing.
+
+        A client may learn of an election before this broker has applied it. Its request can then be held briefly instead
+        of being rejected. The result is False if the broker already leads, or if something keeps it from leading.
+        """
         topic = self._topic_view(key)
         if topic is None:
             return False
@@ -355,9 +389,10 @@ class ReplicaManager:
         return not lacks_records
 
     def may_be_new(self, key: str | bytes, index: int) -> bool:
-        """Return whether a partition may be so new that other brokers know it before this one does.
+        """Return whether an unknown partition may just have been created, so that a request for it is worth holding.
 
-        A topic name can be reused at any time, but a topic id cannot.
+        Other brokers may have told a client about the partition before this broker's view shows it. That is possible for
+        any unknown name, because a name can be reused. An id is never reused, so the id of a deleted topic cannot be new.
         """
         topic = self._topic_view(key)
         if topic is not None:
@@ -391,10 +426,15 @@ class ReplicaManager:
         """Restore the round in which the previous incarnation retired, or 0 if it did not."""
         if leaving_round != self._retired_round:
             self._retired_round = leaving_round
-            self._persisted_version = -1  # forces a full re-evaluation
+            # Forgetting the version makes the next pass derive all assignments again.
+            self._persisted_version = -1
 
     def retirement_round(self) -> int:
-        """Return the round in which this broker may retire, or 0 unless it is leaving and has no partitions left."""
+        """Return the round in which this broker may retire, or 0 unless it is leaving and has no partitions left.
+
+        A broker *retires* before it is removed from the cluster: it promises to accept no more roles. A *round* numbers
+        one attempt to leave, so that a retirement from an earlier attempt does not count for a later one.
+        """
         state = self._view.state
         if state is None or self._broker_id not in state.leaving or self._open or self.has_retired:
             return 0  # fast path for the common case
@@ -411,9 +451,10 @@ class ReplicaManager:
     # -- old logs ------------------------------------------------------------------------------------------------------
 
     async def recreate_missing_logs(self) -> None:
-        """Treat the missing logs that the view assigns to this broker as lost. Raises OSError.
+        """Recreate the assigned logs whose directories have disappeared, so that they count as lost. Raises OSError.
 
-        Call it while the view has the saved state, because a missing log is known only by its name, which may be reused.
+        At startup, call this while the view still has the state that was saved on disk. A missing log is known only by its
+        topic's name, and in a newer state that name may belong to another topic.
         """
         if not self._logs.missing:
             return
@@ -425,7 +466,11 @@ class ReplicaManager:
         await self._run_blocking(partial(self._logs.recreate_missing, topic_ids))
 
     async def _resume_lost_logs(self) -> None:
-        """Give a role to each lost log on which the persisted cluster state no longer relies. Raises OSError."""
+        """Let the replicas that have lost records take a role again, once that is safe. Raises OSError.
+
+        It is safe when this broker has persisted a leader epoch in which the replica cannot be elected
+        (`replica.old_logs`).
+        """
         keys = [
             key
             for key, epoch in self.old_logs.disqualified().items()
@@ -457,7 +502,11 @@ class ReplicaManager:
     def note_follower_log(
         self, partition: Partition, leader_epoch: int, follower: ReplicaRef, position: LogPosition
     ) -> None:
-        """Record a fetch for a partition that this broker does not lead, because the replica may be a candidate."""
+        """Record the end of a follower's log, from a fetch for a partition that this broker does not lead yet.
+
+        An elected replica may be waiting to compare its log with those of the ISR (`replica.old_logs`). When the last
+        member has reported, a pass is scheduled to decide whether the replica leads.
+        """
         key = _key_of(partition)
         state = self._assignments[key].state
         if leader_epoch != state.leader_epoch:
@@ -468,12 +517,18 @@ class ReplicaManager:
             self.reconcile_soon()
 
     def guard_truncation(self, partition: Partition, offset: int, leader_high_watermark: int) -> bool:
-        """Return whether a follower may truncate committed records. If it may not, begin to resolve the conflict."""
+        """Return whether a follower may truncate its log to `offset`, although that removes committed records.
+
+        If it may not, this method also starts to resolve the conflict, as `judge_truncation` decides. Either the leader is
+        disqualified, or the next pass moves this replica's log aside so that it can copy the leader's.
+        """
         key = _key_of(partition)
         topic, index, state = self._assignments[key]
         slice_ = topic.partition_set(index)
         if slice_ is None or state.leader_epoch != partition.leader_epoch:
             return False  # the partition is about to get another role
+        # Two settings permit an election that loses committed records. One is unclean leader election. The other is a
+        # minimum ISR of one without fsync, where a sole member is elected even if a crash has cost it records.
         allows_loss = slice_.unclean_leader_election or (
             self._flush is FlushMode.REPLICATED and effective_min_isr(slice_.min_insync_replicas, state) == 1
         )
@@ -499,7 +554,10 @@ class ReplicaManager:
     async def overrule(
         self, *, truncate: Collection[PartitionId], set_aside: Collection[PartitionId]
     ) -> None:
-        """Give up the records of a history that the repair of a rollback has rejected. Raises OSError, KafkaError.
+        """Give up the records that the repair of a rollback has rejected. Raises OSError, KafkaError.
+
+        After the cluster state has been rolled back to an earlier version, a partition can have two histories. The repair
+        chooses one, and passes the replicas that have records of the other to this method.
 
         The logs in `truncate` are durably cut at their high watermarks. Those in `set_aside` move to `-diverged`
         directories, and count as lost. All these replicas have no role until a higher leader epoch.
@@ -522,6 +580,7 @@ class ReplicaManager:
         self.reconcile_soon()
 
     async def _move_diverged_logs(self) -> None:
+        """Close the logs in `_to_set_aside`, move each to a `-diverged` directory, and report the loss of its records."""
         keys = list(self._to_set_aside)
         self._close([key for key in keys if key in self._open])
         self._notify_roles(keys)
@@ -529,8 +588,9 @@ class ReplicaManager:
         for key in keys:
             replica = self._replicas.get(key)
             if replica is not None:
-                # The log now counts as lost, so the replica leaves the ISR. That makes both protections unnecessary.
-                # The epoch may also belong to the rejected history.
+                # The log now counts as lost, so the replica leaves the ISR before it gets a role. It no longer needs
+                # `reported_end` and `unfit_epoch` to keep it from leading. `unfit_epoch` could even do harm, because it
+                # may be an epoch of the rejected history.
                 replica.reported_end = None
                 replica.unfit_epoch = -1
             directory = await self._run_blocking(partial(self._logs.move_diverged, *key))
@@ -683,7 +743,7 @@ class ReplicaManager:
             self._apply_due_roles()
 
     def _apply_due_roles(self) -> None:
-        """Apply the roles of the partitions that are due, and notify `on_roles`."""
+        """Give each partition in `_due` its role from the persisted cluster state, and notify `on_roles`."""
         due, self._due = self._due, {}
         for key in due:
             partition = self._open.get(key)
@@ -762,6 +822,7 @@ class ReplicaManager:
         self._due[key] = None
 
     def _watch_damage(self, log: Log) -> None:
+        """Connect an opened log to the watcher that repairs damage, and report the damage that is already known."""
         log.watcher = self.damage_watcher
         if log.damage:
             log.watcher.damage_changed(log)  # recovery has found it
@@ -770,7 +831,7 @@ class ReplicaManager:
 
     def _apply(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
         """Make an open partition reachable, configure it, and give it its role in `state`."""
-        served = self._list(partition, topic)
+        served = self._add_to_lookup(partition, topic)
         self._configure(served, topic, partition)
         config = partition.log.config
         if partition.tier is None and self._needs_tier(topic.topic_name, config, recovering=state.recovering):
@@ -835,12 +896,21 @@ class ReplicaManager:
         return self._view.format_version >= FORMAT_5
 
     def _needs_tier(self, topic: str, config: LogConfig, *, recovering: bool = False) -> bool:
-        """Whether a log needs a tier. A `recovering` partition must be compared with the bucket in any format version."""
+        """Return whether a log must be connected to the bucket.
+
+        A compacted log is tiered only once all brokers support that (`protects_compacted`). The exception is a
+        `recovering` partition, whose leader must compare its log with the bucket in any case.
+        """
         if not self._has_bucket or not config.tierable or topic in INTERNAL_TOPICS:
             return False
         return not config.compact or recovering or self.protects_compacted
 
     def _lead(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
+        """Make a replica the leader in the epoch of `state`, or apply a newer state of the epoch in which it leads.
+
+        A new leader may have to append at once, which is impossible while a thread is changing the log's files. The
+        partition then stays idle in `_awaiting_disk`, and `_apply_all_roles` tries again when the change is complete.
+        """
         slice_ = topic.partition_set(index)
         assert slice_ is not None, "the state came from this topic"
         self._fetchers.unfollow(partition)
@@ -890,7 +960,8 @@ class ReplicaManager:
                 )
             return
         self._replicas[key].has_logged_idle = False
-        # A saved view proves nothing, because it may be as old as the log.
+        # A replica outside the ISR must catch up before it can be elected, so its log needs no other check. Only a view
+        # from the store shows that reliably. A view that was loaded from disk may come from the same backup as the log.
         if self._own_ref not in state.isr and self._view.fresh_since is not None:
             partition.note_outside_isr()
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
@@ -902,6 +973,7 @@ class ReplicaManager:
             logger.info("%r is neither leading nor following: %s", partition, reason)
 
     def _may_lead(self, state: PartitionState) -> bool:
+        """Return whether `state` elects this very process, with the log generation that its volume has now."""
         return (
             state.leader == self._broker_id
             and state.leader_incarnation in (self._incarnation, self._resumable_incarnation)
@@ -946,14 +1018,16 @@ class ReplicaManager:
         replica.reported_end = None
         self._fetchers.unfollow(partition)
         partition.resign(-1, partition.leader_epoch)
-        self._unlist(partition)
+        self._remove_from_lookup(partition)
         is_clean = self._logs.set_aside(*_log_key(partition), partition.high_watermark)
         self._closing[key] = _Closing(partition.log)
         if key not in self._assignments:
             return
         self._closed[key] = None
         replica.reported_end = reported_end
-        # The reopened partition would forget ISR changes in flight, and a failed log may lack what followers copied.
+        # Decide whether the reopened partition may lead in the same epoch. It must not if ISR changes are in flight,
+        # because it would forget them, or if the log has failed, because it may lack records that followers have copied.
+        # If closing can still fail, `_finish_closing` decides.
         if leadership is not None and (leadership.attempts or not is_clean):
             replica.unfit_epoch = leadership.epoch
         elif partition.has_stepped_down:
@@ -970,7 +1044,7 @@ class ReplicaManager:
             if log.changes.error is not None and led_epoch >= 0:
                 self._replicas[key].unfit_epoch = led_epoch
 
-    def _list(self, partition: Partition, topic: TopicView) -> TopicReplicas:
+    def _add_to_lookup(self, partition: Partition, topic: TopicView) -> TopicReplicas:
         """Enter a partition in the lookup table for requests, and return its topic's entry."""
         topics = self._hidden if partition.hidden else self.by_key
         served = topics.get(partition.topic_id)
@@ -982,7 +1056,7 @@ class ReplicaManager:
         served.partitions[partition.index] = partition
         return served
 
-    def _unlist(self, partition: Partition) -> None:
+    def _remove_from_lookup(self, partition: Partition) -> None:
         """Remove a partition from the lookup tables, and also its topic if no other partition remains."""
         self._partition_of.pop(partition.log, None)
         topics = self._hidden if partition.hidden else self.by_key
@@ -997,7 +1071,7 @@ class ReplicaManager:
 
     async def open_unopened(self) -> None:
         """Retry opening the logs that are due, and retry failed deletions. Raises OSError as `reconcile` does."""
-        if self._unopened.any_due(self._clock.monotonic()) or not self._has_purged:
+        if self._unopened.any_due(self._clock.monotonic()) or not self._are_deletions_complete:
             await self.reconcile()
 
     def failed(self) -> list[Partition]:
@@ -1017,13 +1091,14 @@ class ReplicaManager:
                 yield topic.topic_name, index, self._unopened.reason(key)
 
     async def revive(self, partition: Partition, now_ms: int) -> bool:
-        """Truncate a failed log to its synced end and return its partition to service.
+        """Try to return a partition to service after a disk error, by truncating its log to the part that was synced.
 
         A leader steps down (`IsrKeeper`) if followers or consumers may have the truncated records. They then detect the
         truncation in the next epoch.
 
         Returns False if other brokers rely on the truncated records. The log then stays out of service until the broker
-        restarts with a new log generation.
+        restarts with a new log generation. True means only that no restart is needed. If the disk still fails, the log
+        remains failed, and the caller may try again.
         """
         # The lock prevents role changes. Records appended in a new role would be truncated even if acknowledged.
         async with self._reconciling:
@@ -1069,7 +1144,11 @@ class ReplicaManager:
         partition.truncate_to(offset)
 
     async def discard(self, partition: Partition, leave_isr: Callable[[], Awaitable[bool]]) -> bool:
-        """Empty a replica's log if `leave_isr` succeeds, and return whether it did. Raises KafkaError, OSError."""
+        """Empty a replica's log so that it is copied again, and return whether that happened. Raises KafkaError, OSError.
+
+        `replica.repair` uses this for damage that cannot be repaired in place. `leave_isr` must first remove the replica
+        from the ISR, because other brokers rely on its records until then. If that returns False, the log is kept.
+        """
         key = _key_of(partition)
         # The lock keeps the replica from following in the new epoch, and from rejoining the ISR, with its old log.
         async with self._reconciling:
@@ -1119,7 +1198,10 @@ class ReplicaManager:
         return state is not None and len(state.replicas) > 1
 
     async def _purge(self) -> None:
-        """Delete only purged topics and replicas that other brokers have taken over (invariant 5)."""
+        """Delete the logs of purged topics, and the replicas that other brokers have taken over.
+
+        No other log may be deleted. If a deletion fails, `open_unopened` retries it later.
+        """
         self._forget_unassigned()
         state = self._view.state
         purged_ids = state.purged_topic_ids if state is not None else ()
@@ -1127,7 +1209,7 @@ class ReplicaManager:
         # Skip the scan in the common case that every log on disk is open.
         taken_over = list(self._taken_over()) if self._logs.copy_count > len(self._open) else []
         if not (purged or taken_over):
-            self._has_purged = True
+            self._are_deletions_complete = True
             return
 
         def purge_all() -> bool:
@@ -1138,7 +1220,7 @@ class ReplicaManager:
             return is_complete
 
         # A failed deletion does not affect the open partitions and is retried later.
-        self._has_purged = bool(await self._run_blocking(purge_all))
+        self._are_deletions_complete = bool(await self._run_blocking(purge_all))
 
     def _forget_unassigned(self) -> None:
         """Drop the records of partitions that are no longer assigned here.
@@ -1175,6 +1257,7 @@ class ReplicaManager:
         except OSError as error:
             logger.error("keeping former replicas because their deletion cannot be recorded: %s", error)
             return False
+        # The file of records is full, so the logs are kept. A retry would not help.
         if not is_recorded:
             return True
         names = [replica.log_key for replica in taken_over]
@@ -1191,6 +1274,7 @@ def _partition_states(
 
 
 def _may_have_been_hidden(topic: TopicView) -> bool:
+    """Return whether a topic is hidden now, or has changed often enough to have been deleted and undeleted."""
     if topic.topic_name in INTERNAL_TOPICS:
         return False
     return topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH

@@ -1,14 +1,21 @@
-"""Keeps a log that is valid but old from replacing a newer one (design sections 11.2 and 11.3). No I/O.
+"""Keeps a log that is valid but old from replacing a newer one.
 
-The cluster store relies on a replica's log for as long as the replica is *eligible*, which means in the ISR or the ELR. A
-directory that was removed, or restored from a backup, breaks that assumption. Three checks find such a log:
+A replica is *eligible* for election while it is in the ISR or the ELR (the eligible leader replicas of KIP-966). The
+cluster assumes that an eligible replica has every committed record. That is false if the replica's directory was removed
+or restored from a backup. If such a replica led, its followers would truncate their newer records to match it.
 
-1. A *lost* log ends below its recovery point. Its replica has no role until it has disqualified itself in the store.
-2. An *unproven* log has not caught up with a leader since it was opened. If its replica is elected, the replica is a
-   *candidate* until every ISR member has reported its log. It then leads, or yields to the member with the longest log.
+Three checks find such a log:
+
+1. A log is *lost* if it ends below its recovery point, the offset up to which a checkpoint says that it was synced. Its
+   replica neither leads nor follows until it has *disqualified* itself. To do so, it writes a new leader epoch to the
+   cluster store in which it is not eligible.
+2. A log is *unproven* if it has not caught up with a leader since it was opened. If its replica is elected, the replica is
+   only a *candidate*, and serves nothing until every ISR member has reported its own log in a fetch. The candidate then
+   leads, unless a member has a longer log. In that case, it passes the leadership to that member.
 3. A follower does not truncate records that it knows to be committed. `judge_truncation` decides what it does instead.
 
-The replica manager applies the checks, and `IsrKeeper` writes the changes that `OldLogs.propose` returns.
+This module does no I/O. The replica manager applies the checks, and `IsrKeeper` writes the changes that `OldLogs.propose`
+returns. See design sections 11.2 and 11.3.
 """
 
 from __future__ import annotations
@@ -28,7 +35,10 @@ if TYPE_CHECKING:
 
 
 class LogPosition(NamedTuple):
-    """The end of a log. Of two logs, the one with the greater position is the *longer* one."""
+    """The end of a log. Logs are compared by their last leader epoch, and then by their end offset.
+
+    The log with the greater position is called *longer*, even if it has fewer records.
+    """
 
     last_epoch: int
     end_offset: int
@@ -45,7 +55,7 @@ class Candidacy:
     positions: dict[ReplicaRef, LogPosition] = field(default_factory=dict)
     """The logs that ISR members have reported in their fetches."""
 
-    def awaited(self, state: PartitionState) -> list[int]:
+    def unreported_followers(self, state: PartitionState) -> list[int]:
         """Return the followers in the ISR that have not reported their logs."""
         return [
             ref.broker_id for ref in state.isr if ref.broker_id != state.leader and ref not in self.positions
@@ -63,7 +73,7 @@ class Candidacy:
 
     def has_passed(self, state: PartitionState) -> bool:
         """Whether the candidate may lead."""
-        return not self.awaited(state) and self.successor(state) is None
+        return not self.unreported_followers(state) and self.successor(state) is None
 
 
 class Truncation(Enum):
@@ -80,10 +90,14 @@ class Truncation(Enum):
 def judge_truncation(
     state: PartitionState, own: ReplicaRef, *, allows_loss: bool, leader_has_committed: bool
 ) -> Truncation:
-    """Decide about a truncation below the follower's high watermark.
+    """Decide what a follower does when matching its leader would remove records below its own high watermark.
 
     `allows_loss` means that the topic's settings allow an election that loses records. Such an election leaves only the
-    leader eligible. `leader_has_committed` means that the leader has committed other records at the same offsets.
+    leader eligible, and may mark the partition as `recovering`. If the state shows either sign, the loss is intended.
+
+    Otherwise the leader's log is old, and an eligible follower has it replaced. That is too late if
+    `leader_has_committed`, which means that the leader has already committed other records at the same offsets. The
+    follower then keeps its records in a separate directory for an administrator, as does a follower that is not eligible.
     """
     if allows_loss and (state.recovering or not is_eligible(state, own)):
         return Truncation.ALLOW
@@ -93,7 +107,11 @@ def judge_truncation(
 
 
 class OldLogs:
-    """The checks that are in progress on one broker. Each table has at most one entry for each open partition."""
+    """The checks that are in progress on one broker, with at most one of each kind for each open partition.
+
+    `on_disqualified` is called when the store has confirmed that a lost log is no longer eligible. The replica manager can
+    then let the replica follow again.
+    """
 
     def __init__(self, own: ReplicaRef, on_disqualified: Callable[[], None]) -> None:
         self._on_disqualified = on_disqualified
@@ -121,7 +139,7 @@ class OldLogs:
         return key in self._lost
 
     def disqualified(self) -> dict[PartitionId, int]:
-        """Return the lost logs that the store no longer relies on, with the first leader epoch for which that holds."""
+        """Return the lost logs whose disqualification the store has confirmed, each with the leader epoch that it began."""
         return {key: epoch for key, epoch in self._lost.items() if epoch is not None}
 
     # -- unproven logs --
@@ -144,7 +162,7 @@ class OldLogs:
         if candidacy is None or candidacy.epoch != state.leader_epoch or follower not in state.isr:
             return False
         candidacy.positions[follower] = position
-        return not candidacy.awaited(state)
+        return not candidacy.unreported_followers(state)
 
     # -- old leaders --
 
@@ -161,9 +179,13 @@ class OldLogs:
     def propose(
         self, key: PartitionId, state: PartitionState, *, live: Live, min_isr: int, overdue_before: float
     ) -> PartitionState:
-        """Return the state that a check requires, or the same state.
+        """Return the state that should be written to the store for this partition, or `state` itself if there is none.
 
-        A candidacy that began before `overdue_before` stops waiting, and removes the silent members from the ISR.
+        The change disqualifies this replica if its log is lost, or the leader if it lacks committed records. For a
+        candidate, the change passes the leadership to a member with a longer log.
+
+        A candidacy that began before the time `overdue_before` stops waiting for reports. If no longer log was reported,
+        the change removes the members that have not reported from the ISR, so that the candidate can lead.
         """
         if key in self._lost:
             is_confirmed = self._lost[key] is not None
@@ -173,12 +195,13 @@ class OldLogs:
         candidacy = self._candidacies.get(key)
         if candidacy is None or candidacy.epoch != state.leader_epoch:
             return state
-        awaited, successor = candidacy.awaited(state), candidacy.successor(state)
-        if awaited and candidacy.began_at >= overdue_before:
+        unreported = candidacy.unreported_followers(state)
+        successor = candidacy.successor(state)
+        if unreported and candidacy.began_at >= overdue_before:
             return state  # the candidate keeps waiting for the other logs
         if successor is not None:
             return yield_leadership(state, successor, live=live, min_isr=min_isr)
-        return shrink_isr(state, out_of_sync=awaited, min_isr=min_isr)
+        return shrink_isr(state, out_of_sync=unreported, min_isr=min_isr)
 
     def note_stored(self, key: PartitionId, before: PartitionState, after: PartitionState) -> None:
         """Record a write of this broker that the store has confirmed."""

@@ -1,8 +1,15 @@
 """Opens the logs of assigned partitions: in which order, in which threads, and when to retry after a failure.
 
-Opening thousands of logs takes time, so the replica manager opens them in groups and gives each group its roles before it
-opens the next. `sort_by_urgency` and `next_group` choose the groups, and `LogOpener` opens one. A log that cannot be opened
-does not affect the others. `UnopenedLogs` schedules its retries.
+Opening thousands of logs takes time, and clients should not have to wait for the last one. The replica manager therefore
+works in *groups*:
+
+1. `sort_by_urgency` orders the partitions whose logs are closed.
+2. `next_group` takes the first few of them, and `LogOpener` opens their logs in threads.
+3. The manager makes each of these partitions a leader or a follower, and continues with the next group.
+
+A log that cannot be opened does not affect the others. `UnopenedLogs` schedules its retries.
+
+A partition is *hidden* if its topic is deleted but can still be undeleted. It is replicated, but clients cannot see it.
 """
 
 from __future__ import annotations
@@ -31,6 +38,7 @@ if TYPE_CHECKING:
 
 RETRY_FIRST_S: Final = 5.0
 RETRY_MAX_S: Final = 60.0
+"""The first and the longest delay before a log that could not be opened is tried again."""
 _LOGS_PER_GROUP = 64
 _INTERNAL_LOGS_PER_GROUP = 2
 
@@ -39,7 +47,9 @@ class _Urgency(NamedTuple):
     """The sort key of a log that is to be opened. Lower values go first, and False is lower than True."""
 
     is_hidden: bool
+    """Hidden partitions go last, because no client waits for them."""
     is_internal: bool
+    """Internal topics, such as `__consumer_offsets`, go after users' topics, because many of their logs are unused."""
     closed_logs_of_topic: int
     """Small topics go first, so that they do not wait for a topic with a thousand partitions."""
     is_follower: bool
@@ -65,7 +75,9 @@ def sort_by_urgency(closed: list[AssignedPartition], broker_id: int) -> list[Ass
 def next_group(queue: list[AssignedPartition]) -> list[AssignedPartition]:
     """Return the first partitions of a sorted queue, whose logs are to be opened together.
 
-    Internal topics are opened in small groups, so that clients do not wait for their many unused logs.
+    A group ends before the first internal topic. Once an internal topic is at the head of the queue, groups are very
+    small. The manager looks for a newer cluster state after each group, so a topic that a client creates meanwhile does
+    not wait for the many unused logs of the internal topics.
     """
     group = []
     for assigned in queue[:_LOGS_PER_GROUP]:
@@ -83,10 +95,11 @@ class OpenResult(NamedTuple):
     topic: TopicView
     partition: int
     outcome: Log | Exception
+    """The open log, or the error that prevented opening it."""
     was_offline: bool
-    """Whether the log could not be opened at startup."""
+    """Whether the log had failed to open when the broker started, so that this attempt was a retry."""
     was_created: bool
-    """Whether the log was created before it was opened. The log of a hidden partition is created by opening it."""
+    """Whether the log is new. This is always False for a hidden partition, whose log is created as part of opening it."""
 
 
 class LogOpener:
@@ -98,7 +111,11 @@ class LogOpener:
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         needs_tier: Callable[[str, LogConfig], bool],
     ) -> None:
-        """`run_blocking` may run several jobs at once. `needs_tier` takes a topic's name and configuration."""
+        """Create an opener that runs its jobs with `run_blocking`, which may run several of them in threads at once.
+
+        `needs_tier` takes a topic's name and configuration, and returns whether the topic's logs are uploaded to the
+        bucket.
+        """
         self._logs = logs
         self._run_blocking = run_blocking
         self._needs_tier = needs_tier
@@ -106,7 +123,8 @@ class LogOpener:
     async def open(self, group: list[AssignedPartition]) -> list[OpenResult]:
         """Open the logs of these partitions, and create those that do not exist. The results of new logs come first."""
         with quick_switches():
-            # New logs open without waiting for the disk, so more threads would only compete with the event loop.
+            # First, one job creates and opens all new logs. That hardly waits for the disk, so more threads would only
+            # compete with the event loop. Each existing log then gets a job of its own.
             created = cast(
                 "list[OpenResult]", await self._run_blocking(partial(self._create_and_open, group))
             )
@@ -120,9 +138,10 @@ class LogOpener:
         return created + others
 
     def _create_and_open(self, group: list[AssignedPartition]) -> list[OpenResult]:
-        """Create and open the logs of visible partitions that do not exist yet. Blocks.
+        """Create and open the logs of visible partitions that do not exist yet, and return their results. Blocks.
 
-        Errors of the configuration or the disk are ignored here. They are reported when each remaining log is opened.
+        An invalid configuration or a disk error is ignored here, and the affected partitions get no result. `open` then
+        tries each of them separately with `_open_one`, which returns the error for that partition.
         """
         topic_by_log = {}
         for topic, index, _ in group:

@@ -8,7 +8,15 @@ In every role, a partition reports its offsets and serves records below the high
 batches and advances the high watermark to the lowest log end in the ISR, which `Leadership` tracks. A follower appends
 the leader's batches, truncates records that the leader does not have, and adopts the leader's high watermark.
 
-A produce request is acknowledged as follows (design section 3.4):
+A produced batch passes through three steps:
+
+1. `Partition.stage` validates the batch and assigns its offsets, in memory.
+2. `Partition.commit` writes all staged batches with one system call. Despite its name, it does not commit them in Kafka's
+   sense, which only the high watermark does.
+3. The request waits in `PendingAppends` until `Partition.synced` or `Partition.advance_high_watermark` acknowledges it.
+
+The *synced end* is the offset up to which the log has been flushed to disk. The moment of the acknowledgement depends on
+`acks` and on the cluster's `FlushMode` (design section 3.4):
 
 | acks | `flush: Fsync` | `flush: Replicated` |
 |------|----------------|---------------------|
@@ -20,8 +28,9 @@ With `Fsync`, the high watermark follows the *synced* end, so consumers see only
 unsynced records so that their sync overlaps with the leader's. This is safe because a crashed leader returns in a new
 epoch, in which the replicas compare their logs.
 
-The older records of a tiered partition are in the bucket, so timestamp lookups search the bucket first. Until the leader
-has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
+A *tiered* partition keeps its older records in an object store, the *bucket*, where a *manifest* lists them. Timestamp
+lookups therefore search the bucket too. Until a new leader has loaded the manifest, requests that need it fail with the
+retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
 All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
 makes them durable. Truncations and new log start offsets complete in threads (design section 6.5).
@@ -74,23 +83,29 @@ class FlushMode(Enum):
 
 
 class Alignment(Enum):
-    """What a new leader must bring into agreement with the bucket before it serves the partition.
+    """What a new leader must take from the bucket before it serves the partition.
 
-    An alignment is needed when an election may have lost records that the bucket has, or when only the bucket has records.
-    The cluster store marks this with `PartitionState.recovering` (design sections 3.3 and 7.3):
+    Normally the leader's log has every committed record. After a restore, or after an election that may have lost records,
+    the bucket may have records that the log lacks. The cluster store then marks the partition as `recovering`, and the
+    leader must first *align* itself with the bucket (design sections 3.3 and 7.3):
 
         NONE ◀──finish_alignment── LOG, OFFSETS ◀──elected while `recovering` is set
 
     The leader clears the flag once all in-sync replicas have the records that the alignment appended.
-
-    LOG: the leader serves neither clients nor followers until its log agrees with the bucket and a manifest of this epoch
-    is confirmed there. OFFSETS: groups wait until their committed offsets are loaded from a snapshot in the bucket. The
-    log itself is compacted and not tiered, and is served as usual.
     """
 
     NONE = "none"
+    """Nothing needs to be aligned, or the alignment is complete."""
     LOG = "log"
+    """The leader serves neither clients nor followers until its log agrees with the bucket.
+
+    A manifest of this leader's epoch must also be confirmed in the bucket.
+    """
     OFFSETS = "offsets"
+    """Groups wait until their committed offsets are loaded from a snapshot in the bucket.
+
+    The log itself is compacted and not tiered, and is served as usual.
+    """
 
 
 _ALIGNING_LOG = Alignment.LOG
@@ -116,13 +131,19 @@ def required_alignment(
 NEW_LEADER_MS = 10_000
 """Grace period in which a sequence gap gets the retriable NOT_LEADER_OR_FOLLOWER instead of OUT_OF_ORDER_SEQUENCE_NUMBER.
 
-It starts with the first batch of a leader epoch, and with the first batch after a retriable rejection. The batches that a
-client had in flight after a rejected batch have a gap, and the client retries them in order. On a sequence error librdkafka
-would bump its epoch for all partitions and resend batches that may have been written, which creates duplicates."""
+Suppose that a producer has batches 5, 6 and 7 in flight, and batch 5 is rejected with a retriable error, for example
+because this broker is not the leader yet. Batches 6 and 7 then seem to skip a sequence number. With a retriable error, the
+producer simply resends all three in order. After a sequence error, librdkafka would bump its epoch for all partitions and
+resend batches that may have been written, which creates duplicates.
+
+The period starts with the first batch of a leader epoch, and again with the first batch after a retriable rejection.
+"""
 _RETRIED_IN_ORDER = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
 )
+"""The retriable errors after which the grace period of `NEW_LEADER_MS` starts again."""
 _FOLLOWING = "a mirror copies this topic from another cluster; write to that cluster, or promote the topic"
+"""The error message for a *following* topic, which a mirror fills from another cluster. This is unrelated to followers."""
 
 
 class Partition:
@@ -136,7 +157,7 @@ class Partition:
 
     __slots__ = (
         "_coordinator_errors",
-        "_deletions",
+        "_delete_records_waiters",
         "_end_at_role_start",
         "_fsync",
         "_gap_grace_since_ms",
@@ -212,30 +233,37 @@ class Partition:
         self.is_leader = False
         self.leader_id = -1
         self.leader_epoch = -1
-        self._is_proven = False  # the result of `is_proven` in earlier roles
+        # Whether `is_proven` became true in an earlier role. It then stays true for as long as the log is open.
+        self._is_proven = False
         self._end_at_role_start = -1  # the log end at the last `resign`
         self.leadership: Leadership | None = None
         self.isr_size = 0
         self.min_isr = 1
         self.alignment = Alignment.NONE
         """The alignment that this leader has yet to perform."""
-        # Transactions that are open below this offset may be unknown to their coordinators.
+        # The log end at the last `inherit_transactions`. Open transactions that began below it are inherited.
         self._inherited_end = 0
         self._on_store_update = on_store_update
         self.unfit_epoch = unfit_epoch
-        """Leader epoch in which this broker must not lead again, because its log lost bytes that followers may have."""
+        """The leader epoch in which this broker has stepped down and must not lead again, or -1.
+
+        A leader steps down when its log loses records that followers may have copied. If it continued in the same epoch,
+        it would write other records at those offsets, and the followers could not detect the difference.
+        """
         self.leader_high_watermark = -1
         """On a follower, the last high watermark that the leader reported; -1 before the first response."""
         self._on_synced: Callable[[], None] | None = None
 
-        # Appends of the current read burst, which `commit` writes.
+        # The appends that `stage` has accepted and that the next `commit` writes.
         self._staged: list[PendingAppend] = []
         self.pending_appends = PendingAppends()
         """Appends that are written and wait to be acknowledged."""
         # Aliases that save an attribute lookup for every batch.
         self._until_synced = self.pending_appends.until_synced
         self._until_committed = self.pending_appends.until_committed
-        # See `NEW_LEADER_MS`; -1 until that period starts. Only while it is -1 does `stage` check `awaits_repair`.
+        # When the grace period of `NEW_LEADER_MS` began. The value -1 sends the next batch through `_admit_first_batch`,
+        # which starts the period. That method also checks `awaits_repair`, so that `stage` need not do so for every
+        # batch. The value is therefore also set to -1 when the log begins to await a repair.
         self._gap_grace_since_ms = -1
         self._coordinator_errors: dict[ErrorCode, str] = {}
         self.fetch_waiters: dict[FetchWaiter, None] = {}
@@ -247,12 +275,13 @@ class Partition:
         self.replica_waiters: dict[ReplicaWaiter, tuple[str | bytes, int]] = {}
         """Followers' fetches that wait for appends, each with the key under which it knows this partition."""
         # DeleteRecords requests that wait for the low watermark. The connection limits cap their number.
-        self._deletions: dict[asyncio.Future[None], None] = {}
+        self._delete_records_waiters: dict[asyncio.Future[None], None] = {}
 
         # Bytes since the log was opened, for metrics: from producers, to consumers, and between replicas.
         self.bytes_in = self.bytes_out = self.replicated_in = self.replicated_out = 0
         self.transfers = 0  # the appends and reads that carried those bytes
         self.skips = Skips()
+        """The offsets that consumers have passed over after OFFSET_OUT_OF_RANGE (`replica.skips`)."""
 
     def __repr__(self) -> str:
         return f"<Partition {self.topic}-{self.index} epoch={self.leader_epoch} leader={self.leader_id}>"
@@ -299,7 +328,7 @@ class Partition:
         if alignment is Alignment.NONE and not awaits_new_epoch:
             self.finish_alignment()
         self.advance_high_watermark()
-        self._wake_deletions()
+        self._wake_delete_records()
 
     def _begin_epoch(
         self,
@@ -353,10 +382,15 @@ class Partition:
 
     @property
     def is_proven(self) -> bool:
-        """Whether this log has caught up with a leader or led a whole ISR since it was opened (`replica.old_logs`)."""
+        """Whether this log is known to be up to date, so that it cannot be an old one from a backup (`replica.old_logs`).
+
+        A log is unproven when it is opened. A follower proves it by catching up with its leader. A leader proves it when
+        every ISR member has fetched from it, and has thereby shown that their logs agree.
+        """
         if self._is_proven:
             return True
         if self.leadership is not None:
+            # `committed_end` is -1 until all required followers have fetched. Only its sign matters here.
             return self.leadership.committed_end(0) >= 0
         # A new leader's high watermark may be too low, so the log must also have reached the start of the epoch.
         # It has if it ends in that epoch, or if the leader had nothing to send.
@@ -413,7 +447,7 @@ class Partition:
         return self.unfit_epoch >= max(self.leader_epoch, 0)
 
     def request_store_update(self) -> None:
-        """Wake the ISR keeper, because the leader has finished its alignment or needs a new epoch."""
+        """Wake the `IsrKeeper`, because this partition has a change for the cluster store, such as a new leader epoch."""
         if self._on_store_update is not None:
             self._on_store_update()
 
@@ -460,10 +494,14 @@ class Partition:
         checked: LogConfig | None = None,
         verification: Verification | None = None,
     ) -> bool:
-        """Validate one batch and assign its offsets. Return whether it is the first batch staged since the last commit.
+        """Validate one produced batch and assign its offsets. The next `commit` writes it.
 
-        Fills `row`, except for write errors. See `Log.stage` for `checked`. A transactional batch needs the `verification`
-        that `verify` returned before the coordinator was queried. Raises KafkaError, DeepValidationRequiredError.
+        Returns True for the first batch since the last `commit`, so that the caller knows to commit this partition. `row`
+        is the partition's part of the response. It is filled here, and `waiter` receives it when the batch is acknowledged
+        or has failed. See `Log.stage` for `checked`. A transactional batch needs the `verification` that `verify` returned
+        before the coordinator was queried.
+
+        Raises KafkaError, DeepValidationRequiredError.
         """
         if (
             not self.is_leader
@@ -494,7 +532,12 @@ class Partition:
         return len(self._staged) == 1
 
     def _admit_first_batch(self, records: memoryview, now_ms: int) -> None:
-        """Start `NEW_LEADER_MS`, unless the log awaits a repair. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        """Start the grace period of `NEW_LEADER_MS`, unless the log awaits a repair (`replica.gap_wait`).
+
+        During that wait, duplicates cannot be detected, so a batch with a producer id raises
+        KafkaError(KAFKA_STORAGE_ERROR). Other batches pass. The period does not start, so the next batch is checked here
+        too.
+        """
         if not self.log.awaits_repair:
             self._gap_grace_since_ms = now_ms
         elif len(records) >= HEADER_SIZE and read_header(records).producer_id >= 0:
@@ -535,12 +578,15 @@ class Partition:
     def verify(
         self, producer_id: int, producer_epoch: int, sequence: int = NO_SEQUENCE, *, bumps_epoch: bool = False
     ) -> Verification:
-        """Start verifying that a transaction includes this partition. Return `IS_OPEN` if no verification is needed.
+        """Start verifying that a producer's transaction includes this partition (KIP-890).
 
-        `stage` accepts the first batch of a transaction only with a result obtained *before* the coordinator was queried,
-        and only if no marker has arrived since. See `producers.Verification` for `bumps_epoch`. Raises the retriable
-        KafkaError(NOT_ENOUGH_REPLICAS) if the batch would continue an inherited transaction of an older producer epoch,
-        and POLICY_VIOLATION for a following topic.
+        Before the first batch of a transaction is appended, the transaction's coordinator must confirm that it knows the
+        partition. The transaction could end while that query is under way. The caller therefore calls this method *before*
+        the query and passes the result to `stage`, which rejects the batch if a marker has arrived in between. The result
+        is `IS_OPEN` if no query is needed. See `producers.Verification` for `bumps_epoch`.
+
+        Raises the retriable KafkaError(NOT_ENOUGH_REPLICAS) if the batch would continue an inherited transaction of an
+        older producer epoch, and POLICY_VIOLATION if a mirror still fills this topic.
         """
         if self.log.config.mirror_source:
             self._check_mirrored_producer(producer_id)
@@ -603,7 +649,7 @@ class Partition:
             self._gap_grace_since_ms = -1
 
     def note_coordinator_error(self, error: KafkaError) -> None:
-        """Record that records of this internal partition's coordinator were not appended."""
+        """Record that a coordinator could not append to this internal partition, so that the problem can be reported."""
         self._coordinator_errors.setdefault(error.code, error.message)
 
     def take_coordinator_errors(self) -> dict[ErrorCode, str]:
@@ -612,9 +658,10 @@ class Partition:
         return errors
 
     def commit(self) -> bool:
-        """Write the staged batches with one system call. Return whether the log now needs a sync.
+        """Write the staged batches with one system call. Return whether the caller must now have the log synced.
 
-        If the write fails, every waiter of this burst gets the error code and the log is unchanged.
+        Each append is acknowledged at once if its `acks` allow that, and is queued in `pending_appends` otherwise. Waiting
+        followers are notified. If the write fails, every staged append gets the error code, and the log is unchanged.
         """
         staged = self._staged
         self._staged = []
@@ -669,7 +716,11 @@ class Partition:
     # -- leading: open transactions ------------------------------------------------------------------------------------
 
     def inherit_transactions(self) -> None:
-        """Note that the coordinators of the currently open transactions may have skipped this partition."""
+        """Mark the transactions that are open now as *inherited*, which means that their markers may never come.
+
+        A coordinator skips a partition whose topic is deleted. If the topic is then undeleted, a transaction can be open
+        here although it has ended everywhere else. `replica.uncoordinated` ends such transactions.
+        """
         self._inherited_end = self.log.end_offset
 
     def inherited_transactions(self) -> list[ProducerEntry]:
@@ -707,11 +758,12 @@ class Partition:
                 ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {broker_id} is not a replica of {self!r}"
             )
         follower = leadership.fetched(broker_id, generation, log_end, log_start, self.log.end_offset, now)
-        # While `initial_end` is awaited, a fetch can matter even if it leaves the high watermark unchanged.
+        # Normally only a fetch beyond the high watermark can advance it. But `advance_high_watermark` also notices when
+        # all in-sync replicas have reached `initial_end`, and any fetch may complete that.
         if (log_end > self.high_watermark or leadership.initial_end >= 0) and leadership.counts(broker_id):
             self.advance_high_watermark()
-        if self._deletions:
-            self._wake_deletions()
+        if self._delete_records_waiters:
+            self._wake_delete_records()
         return leadership.may_change_isr(follower, self.high_watermark)
 
     def note_sent(self, broker_id: int, offset: int) -> None:
@@ -726,10 +778,11 @@ class Partition:
             self.log.report_damage(offset)
 
     def advance_high_watermark(self) -> None:
-        """Advance the high watermark to the lowest log end of the in-sync replicas.
+        """Advance the high watermark to the lowest log end of the in-sync replicas, and notify the waiting requests.
 
-        The high watermark stays unchanged while the ISR is smaller than `min.insync.replicas` (design section 3.2), and
-        while the alignment may still discard this log.
+        This acknowledges `acks=all` appends, and wakes the fetches of consumers and followers. The high watermark stays
+        unchanged while the ISR is smaller than `min.insync.replicas` (design section 3.2), and while the alignment may
+        still discard this log.
         """
         leadership = self.leadership
         if leadership is None or leadership.is_below_min_isr or self.alignment is _ALIGNING_LOG:
@@ -744,6 +797,8 @@ class Partition:
             return
         self.high_watermark = end
         if self.log.producers.first_unstable_offset != ALL_SETTLED:
+            # A transaction is *settled* once its marker is below the high watermark. The last stable offset may pass it
+            # then.
             self.log.producers.settle_transactions(end)
         waiters = self._until_committed
         while waiters and waiters[0][2] <= end:  # the end offset of the oldest `PendingAppend`
@@ -779,7 +834,9 @@ class Partition:
     def append_from_leader(self, records: memoryview, now_ms: int, *, knows_gaps: bool = False) -> None:
         """Append the leader's batches unchanged. Raises KafkaError as `Log.append_follower` does.
 
-        `knows_gaps` means that the leader reports how far compaction has removed records.
+        Compaction leaves gaps between the offsets of batches. With `knows_gaps`, the leader has reported how far it has
+        compacted, and a gap beyond that offset is an error. Leaders of earlier versions do not report this, so any gap is
+        accepted from them.
         """
         assert not self.is_leader, "only followers append replicated batches"
         self.log.now_ms = now_ms
@@ -791,7 +848,11 @@ class Partition:
         self.transfers += 1
 
     def learn_high_watermark(self, high_watermark: int, log_start: int) -> bool:
-        """Adopt a high watermark that needs no change to the log. Return False, with nothing changed, for any other."""
+        """Adopt the leader's high watermark, if the response requires nothing else. Return whether it was adopted.
+
+        This is the fast path for a response without records. It returns False and changes nothing if the log has failed,
+        lags, must move its start or awaits a sync. The caller then takes the full path through `learn_from_leader`.
+        """
         log = self.log
         if (
             log.failed
@@ -976,7 +1037,12 @@ class Partition:
         )
 
     async def count_jump(self, skip_start: int, max_batches: int) -> record_count.RecordCount:
-        """Count the records in the jump after a skip (`replica.skips`). The result is (-1, -1) if there was no jump."""
+        """Count the existing records that a consumer passed over when it reset its position after OFFSET_OUT_OF_RANGE.
+
+        `skip_start` is the offset at which its fetch failed. The *jump* is the range from the log start to the offset at
+        which the consumer resumed (`replica.skips`). The result is the count and that offset, or (-1, -1) if there was no
+        jump.
+        """
         jump = self.skips.jump_after(skip_start)
         if not jump:
             return record_count.RecordCount(-1, -1)
@@ -1114,7 +1180,8 @@ class Partition:
         log = self.log
         self.start_over(start_offset)
         log.epochs.clear()
-        # Any range may have been cleaned, so followers whose logs end below `end_offset` must start over.
+        # Compaction may have removed tombstones anywhere in the downloaded range. Recording that makes every follower
+        # whose log ends below `end_offset` discard its log and copy this one (`replica.compaction`).
         log.changes.add(partial(log.compaction.reset, end_offset))
         log.changes.block_appends()
 
@@ -1142,7 +1209,8 @@ class Partition:
         KAFKA_STORAGE_ERROR, NOT_LEADER_OR_FOLLOWER.
         """
         self.check_leader()
-        # The source of a mirror may have deleted records while it had another policy.
+        # As in Kafka, a topic that is only compacted rejects this request. A mirror's topic is exempt, because its source
+        # may have deleted records while it had another cleanup policy.
         if self.log.config.only_compact and not self.log.config.is_following:
             raise KafkaError(
                 ErrorCode.POLICY_VIOLATION,
@@ -1169,11 +1237,11 @@ class Partition:
             if low_watermark >= offset:
                 return low_watermark
             moved = asyncio.get_running_loop().create_future()
-            self._deletions[moved] = None
+            self._delete_records_waiters[moved] = None
             try:
                 await moved
             finally:
-                del self._deletions[moved]
+                del self._delete_records_waiters[moved]
             self.check_leader()
 
     def low_watermark(self) -> int:
@@ -1189,8 +1257,8 @@ class Partition:
         """Notify follower fetches and DeleteRecords requests that an offset has changed."""
         for follower, key in tuple(self.replica_waiters.items()):
             follower.high_watermark_moved(key)
-        if self._deletions:
-            self._wake_deletions()
+        if self._delete_records_waiters:
+            self._wake_delete_records()
 
     def _wake_stable(self) -> None:
         """Notify `read_committed` fetches if the last stable offset has advanced."""
@@ -1208,11 +1276,11 @@ class Partition:
             waiter.data_arrived(byte_count)
         for follower, key in tuple(self.replica_waiters.items()):
             follower.data_arrived(key)
-        self._wake_deletions()
+        self._wake_delete_records()
 
-    def _wake_deletions(self) -> None:
+    def _wake_delete_records(self) -> None:
         """Make DeleteRecords requests check the low watermark again."""
-        for moved in self._deletions:
+        for moved in self._delete_records_waiters:
             if not moved.done():
                 moved.set_result(None)
 
