@@ -1,7 +1,17 @@
-"""A certificate authority (CA) that signs server certificates. No I/O.
+"""A certificate authority (CA) that signs the TLS certificates of a Cluster's listeners.
+
+This module has the cryptography, and does no I/O. `certificates` decides when a CA or a certificate is needed:
+
+    authority = Authority.load(create_authority(now), now)
+    files = authority.issue([alternative_name("kafka.example.com")], now, timedelta(days=365))
 
 A CA and a server certificate are both stored as the three PEM files of a TLS Secret, as cert-manager writes them:
-`tls.crt` has the certificate followed by its issuers, `tls.key` has its key, and `ca.crt` has the roots that clients trust.
+
+- `tls.crt` has the *chain*: the certificate, then the CA that signed it, then the CA that signed that one, and so on.
+- `tls.key` has the private key of the first certificate in the chain.
+- `ca.crt` has the *roots* that clients should trust. A root is a CA certificate that is its own issuer.
+
+An administrator can supply these files, so they are validated when they are loaded.
 """
 
 from __future__ import annotations
@@ -24,9 +34,11 @@ CHAIN_FILE: Final = "tls.crt"
 KEY_FILE: Final = "tls.key"
 ROOTS_FILE: Final = "ca.crt"
 CA_LIFETIME: Final = timedelta(days=3650)
-# Certificates are backdated, so that a client with a slow clock accepts them.
+# A certificate is valid from shortly before it is issued, so that a client with a slow clock accepts it. The margin is
+# a tenth of the lifetime, up to this limit.
 _MAX_BACKDATING: Final = timedelta(hours=1)
 
+# The decoded data of a TLS Secret, by file name.
 Files: TypeAlias = Mapping[str, bytes]
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -43,14 +55,19 @@ class Authority:
     chain: Sequence[x509.Certificate]
     """The certificate of `key`, followed by its issuers. The last one is a root."""
     trusted: Sequence[x509.Certificate]
-    """The roots that clients trust: that of `chain`, and another one during a rotation."""
+    """The roots that clients should trust. Besides the root of `chain`, there is another while a CA is being replaced."""
 
     @classmethod
     def load(cls, files: Files, now: datetime) -> Authority:
-        """Load a CA whose certificates clients would accept now. Raises UnusableCertificateError."""
+        """Load a CA from the files of its Secret.
+
+        Raises UnusableCertificateError if clients would reject what this CA signs: the certificate is not that of a CA,
+        its chain does not end in a trusted root, or a certificate of the chain is not valid at `now`.
+        """
         key, certificates = load_key_pair(files)
         if not _may_sign(certificates[0]):
             raise UnusableCertificateError(f"{CHAIN_FILE} lacks CA:TRUE or the key usage keyCertSign")
+        # `ca.crt` is optional. Without it, the root must be in `tls.crt`.
         trusted = _load_certificates(files, ROOTS_FILE) if files.get(ROOTS_FILE) else certificates
         chain = _chain_to_root(certificates[0], [*certificates, *trusted])
         root = chain[-1]
@@ -66,12 +83,16 @@ class Authority:
 
     @property
     def expiry(self) -> datetime:
-        """When the first certificate of the chain expires."""
+        """The earliest expiry in the chain. From then on, clients reject every certificate that this CA has signed."""
         return min(certificate.not_valid_after_utc for certificate in self.chain)
 
     @property
     def trusted_pem(self) -> bytes:
-        """The certificates for clients. They are encoded again, so a key in the same file is never published."""
+        """The content of `ca.crt` for clients.
+
+        It is encoded from the parsed certificates instead of being copied from the Secret. A private key that an
+        administrator has left in the same file is therefore never published.
+        """
         return _encode_certificates(self.trusted)
 
     def trusts(self, root: x509.Certificate) -> bool:
@@ -82,10 +103,13 @@ class Authority:
         )
 
     def issue(self, names: Iterable[x509.GeneralName], now: datetime, lifetime: timedelta) -> Files:
-        """Return a new key and a certificate that is valid only for servers, and no longer than the CA."""
+        """Return the files of a listener's Secret, with a new key and a certificate for `names`.
+
+        The certificate can identify only a server, not a client. Its `lifetime` is shortened if the CA expires sooner.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = (
-            _builder(key, now, min(lifetime, self.expiry - now), is_ca=False)
+            _unsigned_certificate(key, now, min(lifetime, self.expiry - now), is_ca=False)
             .subject_name(_common_name("Strandline broker"))
             .issuer_name(self.chain[0].subject)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -98,7 +122,11 @@ class Authority:
         return {CHAIN_FILE: chain, KEY_FILE: _encode_key(key), ROOTS_FILE: self.trusted_pem}
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        # Tools derive identifiers differently, and clients find the issuer by the identifier that it states.
+        """Return the extension by which clients find this CA as the issuer of a certificate.
+
+        The value must equal the identifier in the CA's own certificate. Tools compute that identifier in different
+        ways, so it is copied from there. It is computed from the key only if the CA's certificate has none.
+        """
         for extension in self.chain[0].extensions:
             if isinstance(extension.value, x509.SubjectKeyIdentifier):
                 return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
@@ -109,7 +137,7 @@ def create_authority(now: datetime, lifetime: timedelta = CA_LIFETIME) -> Files:
     """Return the files of a new root CA. Its name is unique, because a client may trust several of them."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = _common_name(f"Strandline CA {secrets.token_hex(4)}")
-    builder = _builder(key, now, lifetime, is_ca=True).subject_name(name).issuer_name(name)
+    builder = _unsigned_certificate(key, now, lifetime, is_ca=True).subject_name(name).issuer_name(name)
     pem = _encode_certificates([builder.sign(key, hashes.SHA256())])
     return {CHAIN_FILE: pem, KEY_FILE: _encode_key(key), ROOTS_FILE: pem}
 
@@ -124,7 +152,11 @@ def load_key_pair(files: Files) -> tuple[PrivateKey, list[x509.Certificate]]:
 
 
 def trust_anchor(files: Files) -> x509.Certificate | None:
-    """Return the CA with which clients verify a server certificate, or None if the files do not include that CA."""
+    """Return the CA with which clients verify a server certificate, or None if the files do not include that CA.
+
+    The operator uses it to warn before that CA expires. The result is the certificate nearest to the root that is both
+    in the chain and in `ca.crt`. If there is no such certificate, the result is the root of the chain.
+    """
     try:
         certificates = _load_certificates(files, CHAIN_FILE)
         trusted = _load_certificates(files, ROOTS_FILE) if files.get(ROOTS_FILE) else []
@@ -153,7 +185,10 @@ def alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
     return []
 
 
-def _builder(key: PrivateKey, now: datetime, lifetime: timedelta, *, is_ca: bool) -> x509.CertificateBuilder:
+def _unsigned_certificate(
+    key: PrivateKey, now: datetime, lifetime: timedelta, *, is_ca: bool
+) -> x509.CertificateBuilder:
+    """Return a builder with the parts that CAs and server certificates share. The caller adds the names and signs."""
     usage = x509.KeyUsage(
         digital_signature=not is_ca,
         key_cert_sign=is_ca,
@@ -178,13 +213,17 @@ def _builder(key: PrivateKey, now: datetime, lifetime: timedelta, *, is_ca: bool
 
 
 def _may_sign(certificate: x509.Certificate) -> bool:
+    """Return whether a certificate is that of a CA. The key usage is optional, but must allow signing if it is present."""
     values = [extension.value for extension in certificate.extensions]
     is_ca = any(value.ca for value in values if isinstance(value, x509.BasicConstraints))
     return is_ca and all(value.key_cert_sign for value in values if isinstance(value, x509.KeyUsage))
 
 
 def _chain_to_root(start: x509.Certificate, candidates: Iterable[x509.Certificate]) -> list[x509.Certificate]:
-    """Return a certificate and its issuers, as far as they are known. A renewed issuer is preferred."""
+    """Return `start` followed by its issuers among `candidates`. The chain ends early if an issuer is missing.
+
+    A CA that was renewed with the same key can be among the candidates twice. The copy that expires last is chosen.
+    """
     newest_first = sorted(candidates, key=lambda certificate: certificate.not_valid_after_utc, reverse=True)
     chain = [start]
     while not _is_root(chain[-1]):
@@ -220,8 +259,9 @@ def _load_certificates(files: Files, name: str) -> list[x509.Certificate]:
     return certificates
 
 
-@functools.lru_cache(maxsize=256)  # Loading validates an RSA key, which is too slow for every pass.
+@functools.lru_cache(maxsize=256)
 def _load_key(pem: bytes) -> PrivateKey:
+    """Parse a private key. The result is cached, because validating an RSA key is too slow for every reconciliation."""
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm):

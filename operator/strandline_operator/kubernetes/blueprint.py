@@ -1,18 +1,30 @@
-"""The input of all object builders: a Cluster's spec, the installation's settings and the observed state.
+"""Collects everything that decides what a Cluster's Kubernetes objects look like into one value, the `Blueprint`.
 
-`OperatorSettings` applies to all Clusters. It is read once, from the environment that the Helm chart sets.
+Each time the operator reconciles a Cluster, it calls `blueprint_of` and passes the result to the functions that build
+the StatefulSet, the Services and the other objects (see `objects`). A blueprint has three sources:
 
-ClusterIP listeners advertise each pod's DNS name. The addresses of NodePort and LoadBalancer listeners are known only
-after the node and the Service have one. Brokers start with the DNS name and switch when the operator has written the
-annotation of `addresses.placement`. A TLSRoute listener advertises one host name per broker, with the gateway's port.
+- The Cluster's spec. Each of its listeners is parsed into a `ClientListener`.
+- The `OperatorSettings`, which apply to all Clusters. The Helm chart passes them as environment variables.
+- The objects and pods that exist, because the spec alone does not tell which change is safe now.
 
-An operator upgrade must not restart brokers. `blueprint_of` therefore keeps a Cluster's running image, pod template and
-configuration, even if this version would generate them differently, until the spec or the installation's values change.
-A StatefulSet annotation (`Origin`) records the inputs that they were built from. Scaling changes none of those inputs,
-so it restarts no broker either.
+The existing objects matter in three ways.
 
-The StatefulSet shrinks only as far as `scaling.broker_count` allows, so only drained brokers are removed. A suspension
-shrinks it to zero, and keeps every other object.
+**Upgrading the operator must not restart brokers.** Brokers restart when their pod template changes, and a new version
+of the operator may generate a different template from the same spec. An annotation of the StatefulSet therefore records
+the inputs from which its template was built (`Origin`). The operator compares them with the current inputs:
+
+| what has changed | the pod template and the broker configuration |
+|---|---|
+| a field of the spec that affects pods (not `replicas`, for example) | are generated again |
+| an operator setting that affects pods | are generated again |
+| only the operator's version, with `upgradePolicy: WithOperator` | are generated again |
+| only the operator's version, otherwise | are copied from the existing objects (`RetainedSpec`) |
+
+**A broker must not be removed while it has replicas.** The StatefulSet shrinks only as far as `scaling.broker_count`
+allows, so only drained brokers are removed. Suspending a Cluster shrinks it to zero, and keeps every other object.
+
+**A broker that has not restarted yet runs with the previous spec.** It keeps the permissions that it needs for that
+spec.
 """
 
 from __future__ import annotations
@@ -39,6 +51,7 @@ from strandline_operator.controller.brokers.scaling import broker_count, member_
 from strandline_operator.kubernetes.config_maps import config_checksum, mounted_config, stored_settings
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
+# The names of the broker's container, of the optional init container, and of two volumes of a broker's pod.
 CONTAINER: Final = "broker"
 PERMISSIONS_CONTAINER: Final = "volume-permissions"
 DATA_VOLUME: Final = "data"
@@ -68,6 +81,7 @@ _DEFAULT_LISTENER: Final[dict[str, Any]] = {"name": "PLAIN", "port": 9092}
 _INTERNAL_PORTS: Final = (9091, 9191, 9291, 9391, 9491, 9591, 9691, 9791, 9891, 9991)
 _HTTP_PORTS: Final = (10092, 10192, 10292, 10392, 10492, 10592, 10692, 10792, 10892, 10992)
 
+# The name under which the API server records the operator as the writer of a field.
 FIELD_MANAGER: Final = "strandline-operator"
 COMPONENT: Final = "broker"
 # These annotations stop Argo CD and Flux from pruning the operator's objects.
@@ -79,8 +93,9 @@ _MAX_LABEL_LENGTH: Final = 63
 
 # `kubectl rollout restart` owns this annotation, so the operator does not apply it.
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
-# These settings do not describe the brokers' pods, and are excluded from the settings digest.
-_OWN_SETTINGS = (
+# Changing one of these settings must not restart brokers, so `_settings_digest` leaves them out. The operator's image
+# has its own digest in `Origin`.
+_SETTINGS_NOT_IN_PODS = (
     "image",
     "table_image",
     "identity",
@@ -90,7 +105,8 @@ _OWN_SETTINGS = (
     "tls_routes",
     "certificate_lifetime_s",
 )
-# These decide whether a pod template is accepted, and never change an accepted one.
+# These settings decide whether `spec.pod` is accepted. They never change an accepted template, so the digest leaves
+# them out too.
 _PERMISSION_SWITCHES = ("allow_host_path", "allow_privileged", "allow_root")
 _PERMISSIONS = (*_PERMISSION_SWITCHES, "allowed_capabilities")
 # Fields of a Cluster's spec that affect neither the pod template nor the broker configuration.
@@ -112,8 +128,9 @@ NOT_IN_PODS: Final = frozenset(
         "certificateAuthority",
     }
 )
-# Fields of a listener that affect only its Services and routes. A field that an earlier version had must not be added,
-# because that would change the digests of existing Clusters.
+# Fields of a listener that affect only its Services and routes, and that are left out of the digest in `Origin.spec`.
+# Do not add a field that a released version already includes in that digest. The digests of existing Clusters would
+# change, and the operator would take that for a change of their spec.
 _LISTENER_FIELDS_NOT_IN_PODS: Final = frozenset(
     {
         "serviceAnnotations",
@@ -137,12 +154,12 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorSettings:
-    """Settings of the installation."""
+    """The settings of one installation of the operator. They are read once at startup, and apply to all Clusters."""
 
     image: str = "ghcr.io/strandline/strandline:0.3.0"
     """The image of both the operator and the brokers."""
     table_image: str = ""
-    """The image of the writers of Tables. If it is empty, they use `image` with `-iceberg` after its tag."""
+    """The image of the pods that write Tables. If it is empty, they use `image` with `-iceberg` after its tag."""
     image_pull_policy: str = "IfNotPresent"
     image_pull_secrets: tuple[str, ...] = ()
     namespace: str = ""
@@ -153,11 +170,13 @@ class OperatorSettings:
     cluster_domain: str = "cluster.local"
     """The DNS domain of Services."""
     resources: dict[str, Any] = field(default_factory=lambda: dict(_DEFAULT_RESOURCES))
+    """The requests and limits of the containers that the operator creates. `spec.pod.resources` overrides the brokers'."""
     volume_permissions: bool = False
     """Adds a root init container that changes the owner of each volume, for storage that ignores fsGroup (hostPath)."""
     platform_assigns_ids: bool = False
-    """Leaves the user, the group and fsGroup of pods unset."""
+    """Leaves the user, the group and fsGroup of pods unset, for a platform that chooses them itself, such as OpenShift."""
     network_policy: bool = True
+    """Whether the operator creates NetworkPolicies for the pods that it runs."""
     tls_routes: bool = False
     """Whether the operator has permissions for TLSRoutes."""
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
@@ -194,7 +213,7 @@ class OperatorSettings:
         for name, text in given.items():
             if name not in cls.__dataclass_fields__:
                 raise SettingsError(f"{ENVIRONMENT_PREFIX}{name.upper()}: there is no such setting")
-            values[name] = _converted(name, text)
+            values[name] = _parse_setting(name, text)
         if values.get("image_pull_policy", "Never") not in _PULL_POLICIES:
             raise SettingsError(
                 f"{ENVIRONMENT_PREFIX}IMAGE_PULL_POLICY: {values['image_pull_policy']!r} is not one of "
@@ -208,7 +227,7 @@ class OperatorSettings:
         return cls(**values)
 
 
-def _converted(name: str, text: str) -> Any:
+def _parse_setting(name: str, text: str) -> Any:
     """Return the value of a field of `OperatorSettings`, given its environment variable. Raises SettingsError."""
     key = f"{ENVIRONMENT_PREFIX}{name.upper()}"
     if name in (
@@ -244,17 +263,20 @@ def _converted(name: str, text: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class ClientListener:
-    """One entry of `spec.listeners`."""
+    """A port on which brokers serve Kafka clients, parsed from one entry of `spec.listeners`."""
 
     name: str
     port: int
     type: str = CLUSTER_IP
+    """How clients reach the brokers: `CLUSTER_IP`, `NODE_PORT`, `LOAD_BALANCER` or `TLS_ROUTE` (see `addresses`)."""
     advertised_host: str | None = None
     """The host that brokers advertise, in which `%d` stands for the broker id."""
     tls_secret: str | None = None
     """The Secret with the listener's certificate, or None if connections are not encrypted."""
     authentication: str = NO_AUTHENTICATION
+    """One of `NO_AUTHENTICATION`, `SCRAM`, `CLIENT_CERTIFICATE` and `OAUTH`."""
     additional_mechanisms: tuple[str, ...] = ()
+    """The SASL mechanisms that the listener offers besides its default, such as SCRAM-SHA-256."""
     client_ca_secret: str | None = None
     """The Secret with the CA of client certificates."""
     issuer: str | None = None
@@ -270,12 +292,15 @@ class ClientListener:
     traffic_policy: str | None = None
     """The `externalTrafficPolicy` of the listener's Services."""
     bootstrap_host: str | None = None
+    """The host name to which clients make their first connection, if the spec sets one."""
     bootstrap_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
     """The annotations of the bootstrap Service."""
     broker_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
     """The annotations of each broker's Service."""
     balancer_class: str | None = None
+    """The `loadBalancerClass` of the listener's Services."""
     source_ranges: tuple[str, ...] = ()
+    """The CIDRs of the clients that the load balancers admit. An empty tuple admits every client."""
     parent_refs: tuple[Mapping[str, Any], ...] = field(default=(), hash=False)
     """The Gateways of a TLSRoute listener."""
     operator_issues: bool = False
@@ -283,7 +308,11 @@ class ClientListener:
 
     @property
     def slug(self) -> str:
-        """The name in a form that is valid in Kubernetes object and port names, which cannot end with a dash."""
+        """The listener's name in a form that is valid in the names of Kubernetes objects and ports.
+
+        For example, MY_APPS becomes my-apps. Such names cannot end with a dash, so a name that ends with an underscore
+        gets its checksum appended.
+        """
         suffix = f"{zlib.crc32(self.name.encode()):x}" if self.name.endswith("_") else ""
         return self.name.lower().replace("_", "-") + suffix
 
@@ -350,6 +379,7 @@ def _client_listener(entry: Mapping[str, Any]) -> ClientListener:
 
 
 def _service_annotations(entry: Mapping[str, Any], specific: str) -> dict[str, str]:
+    """Return the annotations for all of a listener's Services, overridden by those in the field named `specific`."""
     return {**(entry.get("serviceAnnotations") or {}), **(entry.get(specific) or {})}
 
 
@@ -374,7 +404,10 @@ class RetainedSpec:
 
 @dataclass(frozen=True, slots=True)
 class SharedConfigUse:
-    """The image and the checksum of the settings of brokers that mount the shared ConfigMap (see `config_maps`)."""
+    """The image and the settings' checksum of brokers that still mount the shared ConfigMap.
+
+    That is the single, mutable ConfigMap that earlier versions of the operator created (see `config_maps`).
+    """
 
     image: str
     checksum: str
@@ -394,9 +427,9 @@ class Blueprint:
     running_image: str = ""
     """The brokers' current image, or empty for a new Cluster."""
     retained: RetainedSpec | None = None
-    """The pod template and the configuration to keep, or None to generate them."""
+    """The existing pod template and configuration if they must be kept, or None if they are generated from the spec."""
     origin: str = ""
-    """The serialized `Origin`."""
+    """The value for the StatefulSet's `ANNOTATION_ORIGIN`, which is a serialized `Origin`."""
     pods: int = 0
     """The highest id of a broker that has a pod or is suspended, plus one.
 
@@ -405,13 +438,19 @@ class Blueprint:
     traffic_policies: Mapping[str, str] = field(default_factory=dict)
     """The `externalTrafficPolicy` of each existing LoadBalancer Service, by name."""
     writes_back: bool = False
-    """Whether brokers need the permissions to write their state back to an older store."""
+    """Whether the Kubernetes API was rolled back to an older state, and the cluster is recovering from that.
+
+    Brokers then write the lost objects back, for which they need additional permissions.
+    """
     accounts_in_use: frozenset[str] = frozenset()
     """The bound ServiceAccounts that brokers still run as. They stay bound until the brokers have restarted."""
     credentials_in_use: bool = False
     """Whether some broker still checks passwords. It keeps its access to the credentials until it has restarted."""
     shared_config_uses: frozenset[SharedConfigUse] = frozenset()
-    """A spec that matches one of these keeps the shared ConfigMap, so that no broker restarts for a new name."""
+    """If the wanted image and settings match one of these, the template keeps mounting the shared ConfigMap.
+
+    Mounting a ConfigMap with the same content under another name would restart the brokers for nothing.
+    """
 
     @property
     def broker_ids(self) -> range:
@@ -430,14 +469,22 @@ class Blueprint:
 
     @property
     def image(self) -> str:
-        """The brokers' image: `spec.image`, or else their running image, or else the operator's image."""
+        """The brokers' image: `spec.image`, or else their running image, or else the operator's image.
+
+        The running image comes before the operator's, so that upgrading the operator does not upgrade the brokers. It
+        is skipped if the Cluster has chosen to follow the operator.
+        """
         requested: str = self.cluster.spec.get("image") or ""
         running = "" if self.follows_operator else self.running_image
         return requested or running or self.settings.image
 
     @property
     def same_version(self) -> bool:
-        """Whether brokers run the operator's version. Another version may fail to start with a setting unknown to it."""
+        """Whether brokers run the operator's version, judged by the image's name and tag without its registry.
+
+        A broker of another version may fail to start with a setting that it does not know, so builders check this
+        before they add a newer setting.
+        """
         return self.image.rpartition("/")[2] == self.settings.image.rpartition("/")[2]
 
     @property
@@ -563,16 +610,22 @@ def bounded_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The inputs of a pod template: the Cluster's spec, the installation's values and the operator's version."""
+    """The inputs from which a pod template was built: the spec, the operator's settings and the operator's version.
+
+    It is stored in the StatefulSet's `ANNOTATION_ORIGIN` as the fields below, separated by spaces. An empty `image` is
+    written as a dash. The module docstring explains how the operator uses it.
+    """
 
     generation: int
     """The Cluster's generation, which increases with every change. Older versions recorded it instead of `spec`."""
     settings: str
-    """A digest of the installation's values."""
+    """A digest of the `OperatorSettings` that affect pods."""
     operator: str
     """A digest of the operator's image."""
     cause: str = _BY_CLUSTER
-    """Whether the Cluster or the operator made the last change."""
+    """What last changed the template: the Cluster's spec (`_BY_CLUSTER`), or the operator or its settings
+    (`_BY_OPERATOR`).
+    """
     image: str = ""
     """The last image with which all brokers were ready. A Cluster returns to it when `spec.image` is removed."""
     spec: str = ""
@@ -593,14 +646,21 @@ class Origin:
         return cls(int(generation), settings, operator, cause, "" if image == "-" else image, spec)
 
     def same_cluster(self, other: Origin) -> bool:
-        """Return whether both origins have the same pod-related Cluster spec."""
+        """Return whether the fields of the spec that affect pods are the same in both origins.
+
+        An annotation from an older version has no digest of these fields, so any edit of the spec then counts as a
+        change.
+        """
         if self.spec and other.spec:
             return self.spec == other.spec
         return self.generation == other.generation
 
 
 def changed_by_operator(stateful_set: Object) -> bool:
-    """Return whether the last template change came from the operator or its values rather than from the Cluster."""
+    """Return whether the last template change came from the operator or its values rather than from the Cluster.
+
+    Such a change reaches many Clusters at the same time, so `OperatorSettings.clusters_at_once` limits their restarts.
+    """
     origin = Origin.parse((stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, ""))
     return origin is not None and origin.cause == _BY_OPERATOR
 
@@ -614,10 +674,10 @@ def blueprint_of(
     state: ClusterState | None = None,
     leases: Mapping[int, BrokerLease] = {},
 ) -> Blueprint:
-    """Return the blueprint of a Cluster.
+    """Return the blueprint of a Cluster. `observed` has the Cluster's existing objects, by kind and name.
 
-    `state` must be read after `observed`, or a broker whose removal was cancelled in between could be removed. Existing
-    pods count towards the size, so that the number of brokers survives a deletion of the StatefulSet.
+    `state` and `leases` decide how far the StatefulSet may shrink. The caller must read `state` after `observed`.
+    Otherwise a broker could be removed although its removal was cancelled between the two reads.
     """
     blueprint = Blueprint(
         cluster,
@@ -658,6 +718,7 @@ def _with_size(
     cluster = blueprint.cluster
     pod_count = max(brokers, default=-1) + 1
     set_replicas = stateful_set["spec"].get("replicas", 0) if stateful_set is not None else 0
+    # Existing pods count too, so that the number of brokers survives a deletion of the StatefulSet.
     current_size = max(set_replicas, pod_count)
     # A Cluster that is created suspended starts no broker before the controller has recorded the suspension.
     stays_empty = cluster.suspended and not current_size
@@ -702,12 +763,13 @@ def _with_existing_template(
     current = _current_origin(blueprint)
     recorded = _origin_of(stateful_set, blueprint.cluster, current)
 
-    staying = set(range(blueprint.replicas))
+    staying = set(range(blueprint.replicas))  # The ids of the brokers that are not being removed.
     if state is not None:
         staying = staying.difference(state.leaving)
-    # The template's image replaces the recorded image only after all brokers have become ready with it.
+    # The template's image counts as the running image only after all brokers have become ready with it. If a new
+    # `spec.image` does not start, removing that field thus returns to the last image that worked.
     image = _image(pod_spec)
-    if not _is_settled(brokers, staying, image) and recorded.image:
+    if not _are_all_ready_with(brokers, staying, image) and recorded.image:
         image = recorded.image
 
     settings_changed = recorded.settings != current.settings
@@ -724,6 +786,8 @@ def _with_existing_template(
             config_map = observed.get(("ConfigMap", mounted_config(set_spec["template"])))
             retained = _retained_spec(stateful_set, config_map)
 
+    # A Cluster may keep the rack label that it already uses, even if the operator's settings no longer allow that
+    # label.
     rack_keys = (*blueprint.settings.rack_keys, *_rack_keys_in_use(pod_spec))
     return replace(
         blueprint,
@@ -763,7 +827,12 @@ def _with_permissions_in_use(
 def _shared_config_uses(
     blueprint: Blueprint, observed: Mapping[tuple[str, str], Object], pods: Iterable[Object]
 ) -> frozenset[SharedConfigUse]:
-    """Return the uses of the shared ConfigMap by the template, and by the pods that a revert would make current again."""
+    """Return the images and settings with which the shared ConfigMap is mounted.
+
+    Pods count as well as the StatefulSet's template. If a user reverts an edit during a rolling update, the template
+    then returns to the shared ConfigMap, and the pods that still mount it need no restart. A pod counts only if the
+    ConfigMap still has the settings with which the pod was created.
+    """
     stored_checksum = checksum(stored_settings(observed.get(("ConfigMap", blueprint.config_map), {})))
     pods_and_template = [pod for pod in pods if config_checksum(pod) == stored_checksum]
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
@@ -803,7 +872,9 @@ def _traffic_policies(observed: Mapping[tuple[str, str], Object]) -> dict[str, s
 def _rack_keys_in_use(pod_spec: Mapping[str, Any]) -> list[str]:
     """Return the node labels that a running Cluster may keep as racks, even if `rack_keys` does not list them.
 
-    The operator's constraints end with the host's. Those after it come from `spec.pod` and must not grant a label.
+    They are read from the template's topology spread constraints. The operator writes the constraint for the rack
+    first, and then the one for the host. Any later constraint comes from the user's `spec.pod`, and must not make a
+    label allowed.
     """
     keys = [constraint["topologyKey"] for constraint in pod_spec.get("topologySpreadConstraints") or ()]
     return keys[: keys.index(HOST_KEY) + 1] if HOST_KEY in keys else keys
@@ -815,7 +886,7 @@ def _template_size(spec: Mapping[str, Any]) -> str | None:
     return next((template["spec"]["resources"]["requests"]["storage"] for template in templates), None)
 
 
-def _is_settled(brokers: Mapping[int, Object], staying: Iterable[int], image: str) -> bool:
+def _are_all_ready_with(brokers: Mapping[int, Object], staying: Iterable[int], image: str) -> bool:
     """Return whether all remaining brokers are ready with `image`. Pods that are not scheduled yet are ignored."""
     started = []
     for broker_id in staying:
@@ -839,6 +910,7 @@ def _origin_of(stateful_set: Object, cluster: Cluster, current: Origin) -> Origi
 
 
 def _retained_spec(stateful_set: Object, config_map: Object | None) -> RetainedSpec | None:
+    """Return the existing template and configuration, or None if the ConfigMap is gone and both must be generated."""
     if config_map is None:
         return None
     template = stateful_set["spec"]["template"]
@@ -870,6 +942,6 @@ def _settings_digest(settings: OperatorSettings) -> str:
     given = {
         field.name: getattr(settings, field.name)
         for field in fields(settings)
-        if field.name not in (*_OWN_SETTINGS, *_PERMISSIONS)
+        if field.name not in (*_SETTINGS_NOT_IN_PODS, *_PERMISSIONS)
     }
     return checksum({name: value for name, value in given.items() if value != getattr(default, name)})

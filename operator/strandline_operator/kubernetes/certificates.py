@@ -1,10 +1,19 @@
-"""Plans the writes that issue and renew the certificates of listeners with `tls.issuer: Operator`. No I/O.
+"""Plans the writes that issue and renew the certificates of listeners with `tls.issuer: Operator`.
 
-The CA is in the Secret `<cluster>-ca`, unless the spec supplies another. The ConfigMap `<cluster>-ca` publishes its
-certificate. The Secrets have no owner, because clients still trust the CA when a deleted Cluster is applied again.
+`plan_certificates` does no I/O. `kopf_app.issuer` reads the existing objects for it, and carries out the plan. Three
+kinds of object are involved:
 
-The operator never replaces a CA, because it cannot know when clients trust the new one. If it finds another CA
-whose `ca.crt` lacks the root that a listener uses, it publishes both roots and keeps that listener's certificate.
+- The Secret `<cluster>-ca` has the certificate authority (CA). The operator creates it, unless the spec names another.
+- A *listener Secret* has the key and the certificate that brokers present on a listener.
+- The ConfigMap `<cluster>-ca` publishes the CA's root certificate, so that clients can verify the brokers.
+
+A listener gets a new certificate when a third of the validity is left, when it needs another host name, or when the
+CA's chain has changed. The Secrets have no owner, so they outlive the Cluster. If the Cluster is applied again, it has
+the CA that its clients already trust.
+
+The operator never replaces a CA, because it cannot know when all clients trust the new one. An administrator may
+replace it, though. If the new CA's `ca.crt` lacks the root of a listener's certificate, that root is a *former root*.
+The operator then publishes both roots, and leaves the certificate as it is until it expires or its Secret is deleted.
 """
 
 from __future__ import annotations
@@ -38,7 +47,8 @@ ANNOTATION_ISSUED: Final = "strandline.io/issued-as"
 """Marks the Secrets that the operator created, with one of the two roles below."""
 _AUTHORITY: Final = "authority"
 _LISTENER: Final = "listener"
-# Limits the names that a certificate keeps although no listener needs them. Java rejects a chain above 32 KiB.
+# A new certificate may keep host names that its listener no longer needs (see `_listener_files`). Their number is
+# limited, because Java clients reject a chain that is larger than 32 KiB.
 _MAX_FORMER_NAMES: Final = 100
 
 
@@ -51,6 +61,7 @@ class CertificatePlan:
     config_map: Object | None = None
     """Apply this after the Secrets."""
     problems: list[Problem] = field(default_factory=list)
+    """The reasons why something could not be issued or published, for the Cluster's conditions."""
     renewals: list[datetime] = field(default_factory=list)
     """When certificates are due for renewal."""
 
@@ -58,7 +69,11 @@ class CertificatePlan:
 def plan_certificates(
     blueprint: Blueprint, hosts: Mapping[str, Sequence[str]], stored: Mapping[Key, Object], now: datetime
 ) -> CertificatePlan:
-    """Return the plan. `hosts` has the names that each listener Secret needs, and `stored` the existing objects."""
+    """Return the writes that give each listener a valid certificate and that publish the CA.
+
+    `hosts` maps the name of each listener Secret to the host names that its certificate must cover. `stored` has the
+    existing Secrets and the ConfigMap, by kind and name. If the CA is unusable, the plan has only that problem.
+    """
     result = CertificatePlan()
     try:
         authority = _load_authority(blueprint, stored, now)
@@ -69,6 +84,7 @@ def plan_certificates(
         files = create_authority(now)
         result.secrets.append(_secret(blueprint, blueprint.ca_secret, _AUTHORITY, files, stored=None))
         authority = Authority.load(files, now)
+    # Clients must be able to verify the certificates that a previous CA has signed, so its root is published too.
     former_roots = _former_roots(blueprint, authority, stored, now)
     distinct_roots = dict.fromkeys(former_roots.values())
     authority = replace(authority, trusted=[*authority.trusted, *distinct_roots])
@@ -116,7 +132,11 @@ def expiry_of(secret: Object | None) -> datetime | None:
 
 
 def _load_authority(blueprint: Blueprint, stored: Mapping[Key, Object], now: datetime) -> Authority | None:
-    """Return the CA, or None if the first one must be created. Raises UnusableCertificateError with the remedy."""
+    """Return the Cluster's CA, or None if the Cluster has never had one and the caller should create it.
+
+    Raises UnusableCertificateError with a message that tells the administrator what to do. A missing Secret is such an
+    error if other objects show that a CA has existed, because clients would not trust a newly created one.
+    """
     name = blueprint.ca_secret
     is_supplied = "certificateAuthority" in blueprint.cluster.spec
     secret = stored.get(("Secret", name))
@@ -161,7 +181,10 @@ def _dependents_of_ca(blueprint: Blueprint, stored: Mapping[Key, Object]) -> lis
 def _former_roots(
     blueprint: Blueprint, authority: Authority, stored: Mapping[Key, Object], now: datetime
 ) -> dict[str, x509.Certificate]:
-    """Return, by listener Secret, the root of each unexpired certificate that the CA's `ca.crt` does not cover."""
+    """Return the former root of each listener Secret that has one, by the Secret's name.
+
+    An expired certificate is left out. Clients reject it anyway, so replacing it cannot break a connection.
+    """
     roots = {}
     for (_, name), obj in stored.items():
         if not _has_role(blueprint, obj, _LISTENER):
@@ -184,16 +207,23 @@ def _unplanned_ca_problem(blueprint: Blueprint, listener_secret: str) -> Problem
 def _listener_files(
     blueprint: Blueprint, authority: Authority, files: Files, hosts: Sequence[str], now: datetime
 ) -> Files:
-    """Return what a listener's Secret should contain, given its current `files`."""
+    """Return the files that a listener's Secret should have. `files` are its current ones, or empty if it is missing.
+
+    The current certificate is kept if it is not due for renewal, was signed by `authority`, and covers all `hosts`.
+    Only `ca.crt` is updated then. Otherwise the result has a new key and a new certificate.
+    """
     names = list(dict.fromkeys(map(alternative_name, hosts)))
     chain = _chain_of(files)
     if chain:
         certificate, issuers = chain[0], chain[1:]
         covered = alternative_names(certificate)
         is_due = now < certificate.not_valid_before_utc or now >= _renewal_time(certificate, authority)
-        if not is_due and issuers == authority.chain and set(names) <= set(covered):
+        can_keep = not is_due and issuers == authority.chain and set(names) <= set(covered)
+        if can_keep:
             return {**files, ROOTS_FILE: authority.trusted_pem}
-        # Brokers advertise their former names until they get the new spec, so only a regular renewal drops names.
+        # After a host name has changed in the spec, brokers advertise the former name until they get the new spec. The
+        # new certificate must cover that name too, so names are dropped only at a regular renewal. Even then a paused
+        # Cluster keeps them, because its spec is not being applied.
         if not is_due or is_paused(blueprint.cluster.meta):
             former_names = [name for name in covered if name not in names]
             names += former_names[:_MAX_FORMER_NAMES]
@@ -201,7 +231,10 @@ def _listener_files(
 
 
 def _renewal_time(certificate: x509.Certificate, authority: Authority) -> datetime:
-    """Return when a third of the validity is left. A certificate that ends with its CA cannot be extended."""
+    """Return when to renew a certificate, which is normally when a third of its validity is left.
+
+    If the certificate expires together with its CA, a new one would not last any longer. It is then not renewed early.
+    """
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return end if end >= authority.expiry else end - (end - start) / 3
 
@@ -230,6 +263,7 @@ def _has_role(blueprint: Blueprint, obj: Object, role: str) -> bool:
 
 
 def _secret(blueprint: Blueprint, name: str, role: str, files: Files, stored: Object | None) -> Object:
+    """Return a TLS Secret without an owner. With `stored`, it is an update that fails if that version has changed."""
     data = {file: base64.b64encode(content).decode() for file, content in files.items()}
     secret = blueprint.object("v1", "Secret", name, type="kubernetes.io/tls", data=data)
     metadata = secret["metadata"]

@@ -1,7 +1,13 @@
-"""Validates `spec.brokerConfig`, which accepts the names in `docs/reference/broker-settings.md` and Kafka's names.
+"""Validates the broker settings that a user has chosen in a Cluster's `spec.brokerConfig`.
 
-Listeners, data directories and secret paths are reserved for the operator. An invalid or reserved setting is omitted,
-because it could stop brokers from starting, and a condition reports it.
+A setting may have its name from `docs/reference/broker-settings.md`, or Kafka's name. It is rejected in three cases:
+
+- The broker's own parser rejects the name or the value.
+- The Cluster has a dedicated field for it (`CLUSTER_FIELDS`). For example, listeners belong in `spec.listeners`.
+- The operator manages it (`OPERATOR_SETTINGS`), as it does the data directory and the paths of mounted Secrets.
+
+A rejected setting could stop the brokers from starting, so it is left out of their configuration, and a condition of
+the Cluster reports it. The other settings still apply.
 """
 
 from __future__ import annotations
@@ -28,7 +34,8 @@ CLUSTER_FIELDS: Final = {
     "tiering_encryption_key_id": "spec.tiering",
     "tiering_path_style": "spec.tiering",
 }
-"""Settings that have a dedicated Cluster field."""
+"""The settings that have a dedicated field in the Cluster, each with the field that the user should set instead."""
+# All settings that `spec.brokerConfig` may not set.
 OPERATOR_SETTINGS: Final = frozenset(CLUSTER_FIELDS) | {
     "broker_id",
     "cluster_id",
@@ -64,15 +71,17 @@ class ChosenSettings(NamedTuple):
     """The accepted settings, and a message for each rejected setting."""
 
     settings: dict[str, Any]
+    """The parsed values, under the broker's own names even if the user wrote Kafka's."""
     problems: tuple[str, ...]
 
 
 def chosen_settings(spec: Mapping[str, Any]) -> ChosenSettings:
-    """Read `spec.brokerConfig` of a Cluster."""
+    """Split `spec.brokerConfig` into the settings to pass to the brokers and the problems to report."""
     settings: dict[str, Any] = {}
     problems = []
     for name, value in (spec.get("brokerConfig") or {}).items():
         try:
+            # The result is a mapping with exactly one entry, whose key is the broker's own name for the setting.
             ((key, parsed),) = parse_setting(name, value).items()
         except ValueError as error:
             problems.append(str(error))

@@ -1,6 +1,14 @@
-"""The operator's API server client for everything outside the cluster store, such as pods, Services and StatefulSets.
+"""The operator's client for built-in Kubernetes objects, such as pods, Services and StatefulSets.
 
-It shares its transport, limits and errors with `KubernetesStore`. Objects are plain JSON values.
+The controller reads and writes topics and partition state through `KubernetesStore`, which has typed objects. This
+client serves the rest of the operator, and treats objects as plain JSON values. Both use `KubernetesApi` for their
+requests, so they have the same limits and raise the same errors.
+
+To follow the objects of a kind, a caller lists them and then watches from the version of that list:
+
+    pods, version = await client.list("Pod", namespace, labels)
+    async for event in client.watch("Pod", namespace, version, labels):
+        ...
 """
 
 from __future__ import annotations
@@ -30,11 +38,15 @@ logger = logging.getLogger(__name__)
 
 _APPLY_PATCH: Final = "application/apply-patch+yaml"
 _MERGE_PATCH: Final = "application/merge-patch+json"
+# With this Accept header, the API server returns only an object's metadata.
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
-_PAGE: Final = 500
+# A list is read in pages of this many objects, and each page has its own timeout.
+_PAGE_SIZE: Final = 500
 _PAGE_TIMEOUT_S: Final = 30.0
-_WATCH_S: Final = 300
-# The API server sends a bookmark every minute.
+# The API server is asked to end each watch after this time.
+_WATCH_DURATION_S: Final = 300
+# Even if nothing changes, the API server sends a bookmark event on a watch every minute. A watch that is idle for
+# longer than that has lost its connection.
 _IDLE_TIMEOUT_S: Final = 75.0
 
 
@@ -46,6 +58,7 @@ class Resource(NamedTuple):
     namespaced: bool = True
 
 
+# The kinds that the client can address. `_path` builds their URLs from this table.
 RESOURCES: Final[dict[str, Resource]] = {
     **{kind: Resource(info.api_version, info.plural, kind != NAMESPACE) for kind, info in KINDS.items()},
     "ConfigMap": Resource("v1", "configmaps"),
@@ -74,7 +87,10 @@ class WatchEvent(NamedTuple):
 
 
 class KubernetesClient:
-    """Methods raise ApiRejection if the server rejects the request, and Unavailable if the outcome is unknown.
+    """Reads and writes Kubernetes objects of the kinds in `RESOURCES`.
+
+    Methods raise ApiRejection if the server rejects the request, and Unavailable if the outcome is unknown. A missing
+    permission raises Denied, which is a subclass of Unavailable.
 
     In a list or watch, a `namespace` of None means all namespaces.
     """
@@ -111,7 +127,7 @@ class KubernetesClient:
         return obj
 
     async def metadata(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Return only the object's metadata, or None if it does not exist."""
+        """Return the object with only its metadata, or None if it does not exist. A Secret's data is not transferred."""
         try:
             obj: Object = await self._api.request("GET", _path(kind, namespace, name), accept=_METADATA_ONLY)
         except ApiRejection as rejection:
@@ -131,7 +147,7 @@ class KubernetesClient:
         """Return the objects with these labels and fields, and the version to watch from."""
         objects: list[Object] = []
         query = {
-            "limit": str(_PAGE),
+            "limit": str(_PAGE_SIZE),
             **_selector("labelSelector", labels),
             **_selector("fieldSelector", fields),
         }
@@ -151,12 +167,16 @@ class KubernetesClient:
     async def watch(
         self, kind: str, namespace: str | None, version: str, labels: Mapping[str, str] | None = None
     ) -> AsyncGenerator[WatchEvent, None]:
-        """Yield changes after `version`. The stream may end at any time. On `history_expired`, list again."""
+        """Yield the changes after `version`, which comes from `list` or from the last event of a previous watch.
+
+        The stream may end at any time, and the caller then watches again. If the server no longer has the changes since
+        `version`, this raises an ApiRejection with `history_expired`, and the caller must list again.
+        """
         query = {
             "watch": "1",
             "resourceVersion": version,
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": str(_WATCH_S),
+            "timeoutSeconds": str(_WATCH_DURATION_S),
             **_selector("labelSelector", labels),
         }
         lines = LineSplitter()
@@ -187,10 +207,11 @@ class KubernetesClient:
             raise
 
     async def is_missing(self, kind: str, namespace: str, name: str) -> bool:
-        """Return whether the object certainly does not exist. This needs no read permission.
+        """Return whether the object certainly does not exist. This needs permission to create it, but not to read it.
 
-        The check is a dry-run create. If the server rejects it for another reason, such as a quota or a webhook without
-        dry-run support, the result is False.
+        The method asks the server for a dry run of creating the object, which succeeds only if the name is free. The
+        dry run can also fail for another reason, such as a quota or a webhook without dry-run support. False therefore
+        does not prove that the object exists.
         """
         obj = {
             "apiVersion": RESOURCES[kind].api_version,
@@ -207,6 +228,7 @@ class KubernetesClient:
     async def _write(
         self, method: str, obj: Object, query: Mapping[str, str], content_type: str, *, named: bool
     ) -> Object:
+        """Send `obj` to its own URL if `named`, or else to its collection. Return the stored object."""
         metadata = obj["metadata"]
         path = _path(obj["kind"], metadata.get("namespace"), metadata["name"] if named else None)
         stored: Object = await self._api.request(
@@ -215,7 +237,11 @@ class KubernetesClient:
         return stored
 
     async def merge(self, kind: str, namespace: str, name: str, patch: Object) -> Object:
-        """Merge `patch` into the object (RFC 7396). `metadata.uid` or `resourceVersion` in it are preconditions."""
+        """Apply a JSON merge patch (RFC 7396), and return the changed object.
+
+        If the patch includes `metadata.uid` or `metadata.resourceVersion`, the server rejects it unless the stored
+        object has the same value.
+        """
         merged: Object = await self._api.request(
             "PATCH",
             _path(kind, namespace, name),
@@ -261,6 +287,7 @@ class KubernetesClient:
         path = f"{_path('Pod', namespace, pod)}/eviction"
         try:
             await self._api.request("POST", path, body=orjson.dumps(body))
+        # Denied is a subclass of Unavailable. Waiting does not fix a missing permission, so the caller must see it.
         except Denied:
             raise
         except Unavailable as error:

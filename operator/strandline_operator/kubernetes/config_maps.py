@@ -1,10 +1,16 @@
-"""The names and the content of the ConfigMaps with the brokers' configuration. Pure.
+"""Names, writes and reads the ConfigMaps that hold the brokers' configuration file. This module does no I/O.
 
-Each configuration has its own immutable ConfigMap, whose name ends with a digest of the content. A broker that restarts in
-an outdated pod therefore reads the configuration that matches the pod's ports and files.
+During a rolling update, old and new pods run side by side. If they mounted the same ConfigMap, a broker that crashed in
+an old pod would restart with the new configuration, which may not match that pod's ports and files. Each configuration
+therefore has its own *immutable* ConfigMap, whose name ends with a digest of the content.
 
-Earlier versions rewrote one *shared* ConfigMap, whose name has no digest. Another name would restart the brokers, so a
-Cluster keeps that ConfigMap until its configuration or its image changes.
+Earlier versions of the operator rewrote a single *shared* ConfigMap, whose name has no digest:
+
+    shared      orders-broker-config
+    immutable   orders-broker-config-3f9a1c07be
+
+Switching to an immutable ConfigMap changes the pod template, and so restarts the brokers. A Cluster therefore keeps its
+shared ConfigMap until its configuration or its image changes, when the brokers must restart anyway.
 """
 
 from __future__ import annotations
@@ -18,15 +24,16 @@ from typing import Any, Final
 
 from strandline_cluster.model import Object
 
+# The key in the ConfigMap, and thus the name of the mounted file.
 CONFIG_FILE: Final = "broker.yaml"
 CONFIG_VOLUME: Final = "config"
 ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
-"""The checksum of the settings with which a pod was created."""
+"""A pod annotation with the checksum of the settings with which the pod was created."""
 _DIGEST_LENGTH: Final = 10
 
 
 def render_settings(settings: Mapping[str, Any]) -> str:
-    """Return the configuration file, with one line per key. A JSON scalar is also valid YAML."""
+    """Return the configuration file, with one line per setting. Values are written as JSON, which is also valid YAML."""
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
 
 

@@ -1,27 +1,34 @@
-"""Derives a Cluster's Services, TLSRoutes and NetworkPolicy from every revision that runs. Pure.
+"""Decides which Services, TLSRoutes and NetworkPolicy are safe to apply while brokers still run an earlier spec.
 
-A *revision* is a pod template with its broker configuration (see `revisions`). Network objects take effect at once, but
-brokers change one restart at a time, and a restart can wait for a certificate without a time limit. Suppose that one edit
-adds authentication to a listener and gives it a load balancer. If the operator applied that Service at once, any client
-could reach the brokers that have not restarted yet.
+Network objects take effect at once, but brokers change one restart at a time, and a restart can wait for a certificate
+without a time limit. Suppose that one edit adds authentication to a listener and gives it a load balancer. If the
+operator applied that Service at once, any client could reach the brokers that have not restarted yet.
 
-In this module, *wanted* is what the spec describes, *existing* is what the API server stores, and *former* is what a
-running revision still has although the spec has dropped it. A port is *open* if it requires no credentials.
+The operator therefore passes the objects that the spec describes through `expose`, which adjusts them to the pods that
+run. `plan_exposure` turns the result into writes. Neither does I/O. The module uses these terms:
+
+- A *revision* is a pod template with its broker configuration (see `revisions`).
+- *Wanted* is what the spec describes, and *existing* is what the API server stores.
+- *Former* is what a running revision still has although the spec has dropped it.
+- A port is *open* if it requires no credentials.
+- A port *gains clients* when a change lets a source reach it that could not reach it before.
+- An *external* Service belongs to a listener for clients outside Kubernetes. The other two Services are *internal*.
 
 Three rules keep a single change of the spec from opening a port or closing the last working one:
 
 1. **A port stays** while a revision listens on it. The spec can still take clients away from it.
-2. **A port gains clients** only when every revision that they would reach authenticates it as the spec does. Until then the
-   NetworkPolicy and the source ranges admit the clients that both the stored object and the spec admit, and routes and
-   Service annotations stay as they are. A new Service, or one of another type, selects no pod. It still gets its address,
-   which the certificate may need.
-3. **Authentication is removed** only after the objects that admit fewer clients are stored, because the API server may
-   reject them, or keep a deleted Service for a while (`Exposure.too_wide`).
+2. **A port gains clients** only when every revision that they would reach authenticates it as the spec does. Until
+   then, the NetworkPolicy and the source ranges admit the clients that both the stored object and the spec admit, and
+   routes and Service annotations stay as they are. A new Service, or one of another type, selects no pod. It still gets
+   its address, which the certificate may need.
+3. **Authentication is removed** only after the objects that admit fewer clients are stored. The API server may reject
+   those objects, or keep a deleted Service for a while, so the brokers wait (`Exposure.too_wide`).
 
-The stored objects are the only record of the clients that a port has had, so the rules survive a restart of the operator.
+The clients that a port has had so far are read from the stored objects. Nothing is kept in memory, so the rules survive
+a restart of the operator.
 
-If the installation does not allow TLSRoutes, the operator has no permission to delete existing ones. Their Services then
-select no pod either.
+If the installation does not allow TLSRoutes, the operator has no permission to delete existing ones. It closes them by
+making their Services select no pod.
 """
 
 from __future__ import annotations
@@ -52,7 +59,7 @@ from strandline_operator.kubernetes.services import POD_NAME_LABEL, has_external
 LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
 """No pod has this label, so a Service that selects it has no endpoints."""
 LABEL_ROUTES_DISABLED: Final = "strandline.io/routes-disabled"
-"""The same, for the Service of a TLSRoute that the installation does not allow."""
+"""No pod has this label either. The Service of a TLSRoute selects it if the installation does not allow TLSRoutes."""
 ANNOTATION_OPEN_TO: Final = "strandline.io/open-to"
 """Marks a Service whose brokers may require no credentials. The value is a digest of what decides who can reach it."""
 _POLICY: Final = "NetworkPolicy"
@@ -71,7 +78,10 @@ class Exposure:
     waiting_ports: list[int]
     """The listeners' ports whose new clients wait for brokers to restart."""
     too_wide: list[Key]
-    """Objects that must change or go before the brokers get the spec's configuration."""
+    """Stored objects that may admit too many clients to a port that is about to become open (rule 3).
+
+    The caller must not update the StatefulSet until these objects have been changed or deleted.
+    """
 
 
 def expose(
@@ -90,7 +100,7 @@ def expose(
         if kind == _POLICY:
             policy = _policy(blueprint, obj, existing, revisions)
             objects.append(policy)
-            waiting_ports.update(_restricted_ports(blueprint, obj, policy))
+            waiting_ports.update(_ports_awaiting_peers(blueprint, obj, policy))
         elif kind == TLS_ROUTE:
             # A route changes together with the Service of the same name.
             if _may_switch(services[name], observed.get(("Service", name)), revisions):
@@ -132,7 +142,11 @@ def plan_exposure(blueprint: Blueprint, exposure: Exposure, observed: Mapping[Ke
 
 
 def with_former_addresses(blueprint: Blueprint, pod: Object, placement_json: str) -> str:
-    """Return a pod's placement, in which the listeners that the spec has moved or dropped keep their addresses."""
+    """Return a pod's placement, in which the listeners that the spec has moved or dropped keep their addresses.
+
+    The placement is the pod annotation that tells a broker which addresses to advertise (see `addresses`).
+    `placement_json` is computed from the spec, but a pod that has not restarted yet still serves its former listeners.
+    """
     wanted_ports = {listener.name: listener.port for listener in blueprint.listeners}
     former = [name for name, port in listener_ports(pod).items() if wanted_ports.get(name) != port]
     try:
@@ -163,17 +177,25 @@ def _policy(blueprint: Blueprint, wanted: Object, existing: Object | None, revis
     for number in sorted(uses_by_port):
         uses = uses_by_port[number]
         if uses == {Use.SIDECAR} or revisions.may_gain_clients(number):
-            peers_by_port[number] = _admitted(wanted, number)
+            # No broker uses the port, or all revisions protect it as the spec does, so the spec applies at once.
+            peers_by_port[number] = _admitted_peers(wanted, number)
         elif Use.INTER_BROKER in uses:
-            peers_by_port[number] = _admitted(wanted, blueprint.internal_port)  # Replication must not stop.
+            peers_by_port[number] = _admitted_peers(
+                wanted, blueprint.internal_port
+            )  # Replication must not stop.
         else:
-            # A port with several uses is closed to Kafka clients, because only a listener authenticates them.
-            # It gets the peers of the HTTP port instead. All listeners have the same peers.
-            model_port = blueprint.listeners[0].port if uses == {Use.LISTENER} else blueprint.http_port
+            # The port may not gain clients, so it admits only the sources that both the stored policy and the spec
+            # admit. The spec may no longer have this port, so its peers are looked up under a comparable one. For a
+            # listener, any listener will do, because all have the same peers. If a revision uses the port for something
+            # else, it gets the peers of the HTTP port. That keeps Kafka clients out, whom only a listener would
+            # authenticate.
+            reference_port = blueprint.listeners[0].port if uses == {Use.LISTENER} else blueprint.http_port
             peers_by_port[number] = common_peers(
-                _admitted(existing, number), _admitted(wanted, model_port), blueprint.namespace
+                _admitted_peers(existing, number),
+                _admitted_peers(wanted, reference_port),
+                blueprint.namespace,
             )
-    if all(peers == _admitted(wanted, number) for number, peers in peers_by_port.items()):
+    if all(peers == _admitted_peers(wanted, number) for number, peers in peers_by_port.items()):
         return wanted
     return _with_spec(wanted, ingress=_ingress_rules(peers_by_port))
 
@@ -190,7 +212,7 @@ def _ingress_rules(peers_by_port: Mapping[int, Peers]) -> list[Object]:
     return rules
 
 
-def _admitted(policy: Object | None, number: int) -> Peers:
+def _admitted_peers(policy: Object | None, number: int) -> Peers:
     """Return the sources that may reach a port. Without a policy, every source may."""
     if policy is None:
         return None
@@ -204,14 +226,17 @@ def _admitted(policy: Object | None, number: int) -> Peers:
     return peers
 
 
-def _restricted_ports(blueprint: Blueprint, wanted: Object, derived: Object) -> list[int]:
+def _ports_awaiting_peers(blueprint: Blueprint, wanted: Object, derived: Object) -> list[int]:
     """Return the listeners' ports for which the policy `derived` does not yet admit the sources that the spec admits."""
     ports = (listener.port for listener in blueprint.listeners)
-    return [port for port in ports if _admitted(derived, port) != _admitted(wanted, port)]
+    return [port for port in ports if _admitted_peers(derived, port) != _admitted_peers(wanted, port)]
 
 
 def _internal_service(blueprint: Blueprint, wanted: Object, revisions: Revisions) -> Object:
-    """Return a Service with the ports of every revision. It admits no client that cannot reach the pods anyway."""
+    """Return an internal Service with the ports of every revision (rule 1).
+
+    Rule 2 does not restrict it, because a client that can reach such a Service can also reach the pods directly.
+    """
     is_headless = wanted["spec"].get("clusterIP") == "None"
     uses = {Use.LISTENER, Use.INTER_BROKER} if is_headless else {Use.LISTENER}
     former = sorted(_ports_in_use(revisions, uses).difference(_target_ports(wanted)))
@@ -229,7 +254,15 @@ def _ports_in_use(revisions: Revisions, uses: Collection[Use]) -> set[int]:
 def _external_service(
     blueprint: Blueprint, wanted: Object, route: Object | None, existing: Object | None, revisions: Revisions
 ) -> Object:
-    """Return a Service of an external listener. `route` is the spec's TLSRoute to the Service, if it has one."""
+    """Return what to apply now for one Service of an external listener.
+
+    `route` is the spec's TLSRoute to the Service, if it has one. A Service gets to `wanted` in up to three stages:
+
+    1. While its pods are not ready for the spec's port and clients, it keeps its existing ones, or selects no pod.
+    2. It then gets the spec's port. A bootstrap Service also keeps the former ports on which some pod still listens,
+       and gains no clients while it has them.
+    3. When no pod listens on a former port, it is applied as wanted.
+    """
     if route is not None and not blueprint.settings.tls_routes:
         return _without_endpoints(wanted, LABEL_ROUTES_DISABLED)
     port = _target_ports(wanted)[0]
@@ -237,8 +270,8 @@ def _external_service(
     is_open = listener.authentication == NO_AUTHENTICATION
     if is_open:
         wanted = _marked_open(blueprint, wanted, route)
-    selected = _selected(wanted, revisions)
-    if existing is None or not _is_same_path(wanted, existing):
+    selected = _selected_revisions(wanted, revisions)
+    if existing is None or not _serves_with_same_type(wanted, existing):
         # Every client of this Service would be new.
         if selected.may_gain_clients(port):
             return wanted
@@ -249,7 +282,8 @@ def _external_service(
     # A broker's own Service needs only the port of its pod.
     if not former or POD_NAME_LABEL in wanted["spec"]["selector"]:
         return wanted
-    # The ports of a Service share their clients, so an open port cannot join a port that has other clients.
+    # All ports of a Service admit the same clients. If the new port is open, and the existing Service was not open to
+    # exactly these clients, the two ports cannot share the Service. The former ports are then dropped early.
     if is_open and open_to(existing) != open_to(wanted):
         return wanted
     return _without_new_clients(_with_former_ports(wanted, former), existing)
@@ -267,11 +301,11 @@ def _service_before_switch(wanted: Object, existing: Object, former_ports: Seque
 
 def _may_switch(wanted: Object, existing: Object | None, revisions: Revisions) -> bool:
     """Return whether an external Service and its route may get the spec's port and clients."""
-    selected = _selected(wanted, revisions)
+    selected = _selected_revisions(wanted, revisions)
     port = _target_ports(wanted)[0]
     if not selected.may_gain_clients(port):
         return False
-    if existing is None or not _is_same_path(wanted, existing):
+    if existing is None or not _serves_with_same_type(wanted, existing):
         return True
     if port in _target_ports(existing) or not _former_ports(wanted, existing, selected):
         return True
@@ -316,7 +350,7 @@ def _former_objects(
             continue
         if wanted_node_ports.intersection(_node_ports(service)):
             continue  # The Service must be removed, because a desired Service needs its node port.
-        selected = _selected(service, revisions)
+        selected = _selected_revisions(service, revisions)
         ports = set(_target_ports(service))
         needed = {number for number in ports if _is_former_listener(blueprint, number, selected)}
         reused = ports.intersection(revisions.wanted.ports) - needed
@@ -332,7 +366,11 @@ def _former_objects(
 
 
 def _is_former_listener(blueprint: Blueprint, number: int, selected: Revisions) -> bool:
-    """Return whether a port has a listener that the spec has dropped, and the listener's Services may stay."""
+    """Return whether pods still serve a listener on this port that the spec has dropped, and its Services may stay.
+
+    If the spec gives the port to a listener with another name, the old Services will lead to that successor once a pod
+    has restarted. They may then stay only if the successor is meant for external clients too, and authenticates them.
+    """
     if not selected.is_listening(number):
         return False
     successor = next((listener for listener in blueprint.listeners if listener.port == number), None)
@@ -349,14 +387,18 @@ def _too_wide(
     observed: Mapping[Key, Object],
     revisions: Revisions,
 ) -> Iterator[Key]:
-    """Yield the stored objects that may admit more clients than `objects` to a port that is about to be less protected."""
+    """Yield the stored objects that block the brokers' update under rule 3.
+
+    Such an object leads to a port that is about to become open, and may admit more clients than its version in
+    `objects`.
+    """
     ports = _weakened_ports(revisions)
     derived = {key_of(obj): obj for obj in objects}
     policy_key = (_POLICY, blueprint.set_name)
     if policy_key in derived:
         wanted, stored = derived[policy_key], observed.get(policy_key)
         if not all(
-            admits_all(_admitted(wanted, port), _admitted(stored, port), blueprint.namespace)
+            admits_all(_admitted_peers(wanted, port), _admitted_peers(stored, port), blueprint.namespace)
             for port in ports
         ):
             yield policy_key
@@ -374,7 +416,8 @@ def _too_wide(
         if route_key in observed and not _is_applied(derived.get(route_key), observed[route_key]):
             yield route_key
         elif name in routed_services and route_key not in derived:
-            yield route_key  # The routes cannot be read.
+            # The spec has this route, but it was left out because routes cannot be read. Whom it admits is unknown.
+            yield route_key
 
 
 def _weakened_ports(revisions: Revisions) -> set[int]:
@@ -416,8 +459,8 @@ def _is_restored_external(blueprint: Blueprint, service: Object) -> bool:
     return is_restored(service, blueprint.labels()) and has_external_name(blueprint, service)
 
 
-def _is_same_path(wanted: Object, existing: Object) -> bool:
-    """Return whether clients reach brokers through `existing`, and it keeps its type."""
+def _serves_with_same_type(wanted: Object, existing: Object) -> bool:
+    """Return whether `existing` already leads clients to brokers, and has the Service type that the spec wants."""
     return existing["spec"].get("type") == wanted["spec"]["type"] and _has_endpoints(existing)
 
 
@@ -425,7 +468,7 @@ def _has_endpoints(service: Object) -> bool:
     return {LABEL_AWAITING_RESTART, LABEL_ROUTES_DISABLED}.isdisjoint(service["spec"].get("selector") or ())
 
 
-def _selected(service: Object, revisions: Revisions) -> Revisions:
+def _selected_revisions(service: Object, revisions: Revisions) -> Revisions:
     """Return the revisions of the pods that a Service selects."""
     selector = service["spec"].get("selector") or {}
     return revisions.of_pod(selector.get(POD_NAME_LABEL))
@@ -449,7 +492,7 @@ def _with_former_ports(service: Object, numbers: Sequence[int]) -> Object:
 
 
 def _marked_open(blueprint: Blueprint, service: Object, route: Object | None) -> Object:
-    """Return the Service with its `ANNOTATION_OPEN_TO`."""
+    """Return the Service with its `ANNOTATION_OPEN_TO`, which changes whenever other clients may be able to reach it."""
     metadata = service["metadata"]
     clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
     route_spec = None if route is None else route["spec"]
@@ -459,6 +502,7 @@ def _marked_open(blueprint: Blueprint, service: Object, route: Object | None) ->
 
 
 def _without_endpoints(service: Object, label: str) -> Object:
+    """Return the Service with a label in its selector that no pod has. It keeps its address, but reaches no broker."""
     return _with_spec(service, selector={**service["spec"]["selector"], label: "true"})
 
 

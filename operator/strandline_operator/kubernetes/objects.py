@@ -1,4 +1,8 @@
-"""Builds the Kubernetes objects of a Cluster. Pure.
+"""Builds the Kubernetes objects that run a Cluster's brokers.
+
+Each function takes a `Blueprint`, which combines the Cluster's spec with the operator's settings, and returns plain
+JSON values without any I/O. The operator compares the results with the stored objects (`plan`), and writes those that
+differ.
 
 `children` returns the objects in the order in which they are applied. The StatefulSet comes last, because its pods need
 the ConfigMap, the Secret and the ServiceAccount.
@@ -6,9 +10,11 @@ the ConfigMap, the Secret and the ServiceAccount.
 - **ConfigMap**: the settings that all brokers share, without secrets. Per-broker values, such as the id, come from the
   pod's environment. Each configuration has its own ConfigMap (`config_maps`).
 - **Services and TLSRoutes**: see `services`. `exposure` adapts them and the NetworkPolicy to the pods that run.
+- **PodDisruptionBudget and NetworkPolicy**: limit how many brokers a node drain evicts, and who can reach each port.
 - **Role**: a broker reads the cluster state in its namespace. It writes ISR changes, its Lease, and Topics on behalf of
   Kafka admin clients. Writes are restricted by resource name where RBAC allows it. With password authentication, a
-  broker also reads and patches the credentials Secret. During a recovery it also writes lost objects back.
+  broker also reads and patches the credentials Secret. If the Kubernetes API was rolled back to an older state, a broker
+  also writes the lost objects back.
 - **StatefulSet**: one pod and one volume per broker. `podManagementPolicy` is Parallel, because brokers that wait for
   each other's readiness would deadlock after a full stop. `updateStrategy` is OnDelete, because only the operator can
   tell whether a broker is safe to restart (`kopf_app.rolling`). Volume claims outlive the StatefulSet, and a broker
@@ -61,6 +67,8 @@ from strandline_operator.kubernetes.config_maps import (
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate, merge_overlay
 from strandline_operator.kubernetes.services import HTTP_PORT_NAME, services, tls_routes
 
+# Where the broker's container mounts its volumes, and the names of the files in them. `_mounts` and `broker_settings`
+# must agree on these paths.
 CONFIG_DIRECTORY: Final = "/etc/strandline/config"
 TOKEN_DIRECTORY: Final = "/etc/strandline/inter-broker"  # noqa: S105 - a path
 TOKEN_KEY: Final = "token"  # noqa: S105 - a name
@@ -80,6 +88,7 @@ VOLUME_DIRECTORY: Final = "/var/lib/strandline"
 TERMINATION_MESSAGE_FILE: Final = "/dev/termination-log"
 # How long a stopping broker waits for its leaderships to move.
 SHUTDOWN_TIMEOUT_MS: Final = 30_000
+# How long a starting broker waits for its placement, the pod annotation with its rack and external addresses.
 PLACEMENT_WAIT_MS: Final = 10_000
 
 _READ: Final = ["get", "list", "watch"]
@@ -88,14 +97,16 @@ _SASL_MECHANISMS: Final = {SCRAM: "SCRAM-SHA-512", OAUTH: "OAUTHBEARER"}
 # Brokers read mounted files through their fsGroup.
 _FILE_MODE: Final = 0o440
 
+# A pod annotation with the checksum of the ServiceAccount's annotations, which can bind the pod to a cloud identity.
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
-# The Cluster of a Mirror's pod.
+# The pods of Mirrors and Tables have one of these labels, with the name of their Cluster as its value. The Cluster's
+# NetworkPolicy admits them by it.
 LABEL_MIRRORS_INTO: Final = f"{GROUP}/mirrors-into"
-# The Cluster of a Table's pod.
 LABEL_READS_FROM: Final = f"{GROUP}/reads-from"
 # The cluster autoscaler removes no node with an emptyDir that this annotation does not list.
 ANNOTATION_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+# The user, the group and the fsGroup of the pods, unless the platform assigns them.
 USER_ID: Final = 10001
 DEFAULT_SIZE: Final = "10Gi"
 # Grace period after the leadership transfer, for in-flight responses, the last fsync and the last API server write.
@@ -105,7 +116,10 @@ _STARTUP_PROBE_FAILURES: Final = 86_400
 
 
 def children(blueprint: Blueprint) -> list[Object]:
-    """Return every object except the inter-broker Secret, which is created only if it is missing."""
+    """Return the objects that the operator keeps up to date for a Cluster, in the order in which they are applied.
+
+    Secrets are not among them. `token_secret` and `credentials_secret` are created only if they are missing.
+    """
     objects: list[Object] = []
     account = service_account(blueprint)
     if account is not None:
@@ -213,7 +227,8 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
             settings[key] = tiering[name]
     if tiering.get("pathStyle") is not None:
         settings["tiering_path_style"] = "true" if tiering["pathStyle"] else "false"
-    # An older image rejects these settings and stalls the rollout, instead of writing objects without the key.
+    # These settings are passed even to an older image, which rejects them and so stalls the rollout. Leaving them out
+    # would be worse, because that broker would upload objects without the requested encryption.
     encryption = tiering.get("encryption")
     if encryption:
         settings["tiering_encryption_type"] = encryption["type"]
@@ -227,7 +242,10 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
 
 
 def _reads_key_files(blueprint: Blueprint) -> bool:
-    """Whether the brokers' image is known to support `tiering_credentials_directory`."""
+    """Return whether the brokers' image is known to read the bucket's credentials from mounted files.
+
+    An image of another version may expect S3 keys in environment variables instead, which `_environment` then sets.
+    """
     return blueprint.same_version or provider_of(blueprint.cluster.spec.get("tiering") or {}) != S3
 
 
@@ -252,6 +270,7 @@ def config_map(blueprint: Blueprint) -> Object:
 
 
 def _config_map_name(blueprint: Blueprint) -> str:
+    """Return the name of the ConfigMap for the wanted settings: the shared one if brokers already use it with them."""
     settings = broker_settings(blueprint)
     if SharedConfigUse(blueprint.image, checksum(settings)) in blueprint.shared_config_uses:
         return blueprint.config_map
@@ -267,7 +286,9 @@ def service_account_name(blueprint: Blueprint) -> str:
 def disruption_budget(blueprint: Blueprint) -> Object:
     """Return the PodDisruptionBudget, which lets a node drain evict one broker at a time while all others are ready.
 
-    A larger budget would let two drains evict two replicas of a partition. `kopf_app.rolling` does not need one.
+    A larger budget would let two drains evict two replicas of the same partition. The operator's own rolling restarts
+    can still replace several pods at once, because they evict only the first and delete the others
+    (`kopf_app.rolling`).
     """
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": blueprint.selector()}}
     return blueprint.object("policy/v1", "PodDisruptionBudget", blueprint.set_name, spec=spec)
@@ -279,6 +300,7 @@ def network_policy(blueprint: Blueprint) -> Object:
     `spec.networkPolicy` controls the listeners and the HTTP port. The operator and brokers can always reach the HTTP
     port, and the Cluster's Mirrors and Tables can always reach the listeners.
     """
+    # Each of the two lists of peers is None if the spec does not restrict these ports, which then admit every source.
     allowed = blueprint.cluster.spec.get("networkPolicy") or {}
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
@@ -323,7 +345,11 @@ def _sidecar_ports(blueprint: Blueprint) -> list[int]:
 
 
 def _ingress(ports: list[int], peers: list[Any] | None) -> dict[str, Any]:
-    """Return an ingress rule for the ports. `peers` of None allows all sources, and an empty list yields no rule."""
+    """Return an ingress rule that admits `peers` to the ports. None admits every source.
+
+    An empty list should admit no source, but Kubernetes reads an empty `from` as every source. The result is then an
+    empty dictionary, which the caller leaves out of the policy.
+    """
     if peers == []:
         return {}
     rule: dict[str, Any] = {"ports": [{"port": port, "protocol": "TCP"} for port in ports]}
@@ -349,17 +375,24 @@ def service_account(blueprint: Blueprint) -> Object | None:
 
 
 def role(blueprint: Blueprint) -> Object:
-    """Return the brokers' Role."""
+    """Return the brokers' Role.
+
+    Every broker reads the cluster's state, records ISR changes in PartitionSets, and renews its Lease. The other
+    permissions depend on what the Cluster lets Kafka clients change through the brokers, and on whether it is
+    recovering.
+    """
     leases = [blueprint.pod_name(broker_id) for broker_id in blueprint.broker_ids]
     rules: list[dict[str, Any]] = [
         _rule(GROUP, ["accessrules", "clusters", "clusterstates", "partitionsets"], _READ),
         _rule(GROUP, ["partitionsets"], ["patch"]),
         _rule(GROUP, ["clusterstates"], ["patch"], [cluster_state_name(blueprint.name)]),
+        # RBAC cannot restrict a create request by name, so only the patch is limited to this Cluster's Leases.
         _rule("coordination.k8s.io", ["leases"], [*_READ, "create"]),
         _rule("coordination.k8s.io", ["leases"], ["patch"], leases),
     ]
     if blueprint.writes_back:
         rules.append(_rule(GROUP, ["partitionsets"], ["create"]))
+    # AccessRules store the ACLs and quotas that Kafka admin clients set.
     if blueprint.writes_back or blueprint.cluster.kafka_admin == "All":
         rules.append(_rule(GROUP, ["accessrules"], ["create", "patch"]))
     topic_verbs = ["get", "list"]
@@ -464,11 +497,12 @@ def pod_template(blueprint: Blueprint) -> dict[str, Any]:
 
 
 def merged_template(blueprint: Blueprint) -> MergedTemplate:
-    """Return the pod template, and the parts of `spec.pod` that are ignored or rejected."""
+    """Return the pod template with the user's `spec.pod` merged in, and the parts of it that are ignored or rejected."""
     overlay = blueprint.cluster.spec.get("pod") or {}
     merged = merge_overlay(_base_template(blueprint), overlay, blueprint.settings.pod_permissions)
     if blueprint.settings.volume_permissions:
         spec = merged.template["spec"]
+        # The init container is added after the merge, because `spec.pod` may change the user that must own the volume.
         context = spec["securityContext"] | spec["containers"][0]["securityContext"]
         chown_container = _volume_permissions(blueprint, context["runAsUser"], context["fsGroup"])
         spec["initContainers"] = [chown_container, *spec.get("initContainers", ())]
@@ -497,6 +531,7 @@ def container_security_context() -> dict[str, Any]:
 
 
 def _base_template(blueprint: Blueprint) -> dict[str, Any]:
+    """Return the pod template as the operator generates it, before `spec.pod` is merged in."""
     settings = blueprint.settings
     spec: dict[str, Any] = {
         "serviceAccountName": service_account_name(blueprint),
@@ -505,7 +540,7 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _SHUTDOWN_MARGIN_S,
         "securityContext": pod_security_context(settings),
-        "topologySpreadConstraints": _spread(blueprint),
+        "topologySpreadConstraints": _spread_constraints(blueprint),
         "containers": [_container(blueprint)],
         "volumes": _volumes(blueprint),
     }
@@ -523,14 +558,15 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     return {"metadata": {"labels": labels, "annotations": annotations}, "spec": spec}
 
 
-def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
+def _spread_constraints(blueprint: Blueprint) -> list[dict[str, Any]]:
     """Return best-effort constraints that spread brokers across hosts and, if configured, racks.
 
     With `podSpread: Required`, a pod stays pending rather than making the hosts uneven.
     """
     keys = [HOST_KEY]
     rack = blueprint.cluster.spec.get("rack")
-    # A key in the template counts as allowed (`_rack_keys_in_use`), so a rejected label must not appear there.
+    # A rack label that is in the template stays allowed for this Cluster (`_rack_keys_in_use`). A label that the
+    # installation does not allow must therefore never get into the template.
     if rack and not disallowed_rack_key(blueprint):
         keys.insert(0, rack.get("topologyKey", DEFAULT_RACK_KEY))
     constraints: list[dict[str, Any]] = [
@@ -543,13 +579,15 @@ def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
         for key in dict.fromkeys(keys)  # The API server rejects duplicate keys.
     ]
     if blueprint.cluster.spec.get("podSpread") == "Required":
-        # Without Honor, tainted hosts such as control plane nodes would count as empty domains.
+        # The last constraint is the one for hosts. Without Honor, the scheduler would count tainted hosts, such as
+        # control plane nodes, as hosts without a broker. It would then put no second broker on any other host.
         constraints[-1] |= {"whenUnsatisfiable": "DoNotSchedule", "nodeTaintsPolicy": "Honor"}
     return constraints
 
 
 def _container(blueprint: Blueprint) -> dict[str, Any]:
     ports = [
+        # `revisions` finds the listeners of a running pod by these port names.
         {"name": f"l-{index}", "containerPort": listener.port, "protocol": "TCP"}
         for index, listener in enumerate(blueprint.listeners)
     ]
@@ -565,7 +603,8 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
         "ports": ports,
         "resources": requested_resources or blueprint.settings.resources,
         "securityContext": container_security_context(),
-        # The broker writes its incarnation id here, so the operator can tell which incarnation has exited.
+        # The broker writes the id of its process run (its incarnation) to this file. The kubelet copies the file to the
+        # pod's status when the container exits, which tells the operator exactly which process has ended (see `pods`).
         "terminationMessagePath": TERMINATION_MESSAGE_FILE,
         "terminationMessagePolicy": "File",
         "startupProbe": _probe("/healthz", period_s=1, failures=_STARTUP_PROBE_FAILURES),
@@ -598,7 +637,7 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
             },
         },
         # Kubernetes expands the variables above in this value.
-        {"name": "STRANDLINE_ADVERTISED_LISTENERS", "value": _advertised(blueprint)},
+        {"name": "STRANDLINE_ADVERTISED_LISTENERS", "value": _advertised_listeners(blueprint)},
     ]
     # Brokers read these settings from the ConfigMap. The variables are for `kubectl exec ... strandline tier`. `$` is
     # escaped, because Kubernetes would expand $(X).
@@ -622,7 +661,7 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
     return environment
 
 
-def _advertised(blueprint: Blueprint) -> str:
+def _advertised_listeners(blueprint: Blueprint) -> str:
     """Return the advertised listeners that apply until the placement annotation overrides them.
 
     The default host is the pod's DNS name. `$` in user input is escaped, because Kubernetes would expand `$(NAME)` to a
@@ -744,7 +783,7 @@ def _secret_volume(name: str, secret_name: str, keys: list[str]) -> dict[str, An
 
 
 def broker_only_volumes(blueprint: Blueprint) -> set[str]:
-    """Return the names of the operator's volumes that only a broker needs."""
+    """Return the names of the operator's volumes that only a broker needs, and that the restore pod therefore omits."""
     shared = {TMP_VOLUME, *(volume["name"] for volume in _bucket_volumes(blueprint).values())}
     return {volume["name"] for volume in _volumes(blueprint)} - shared
 

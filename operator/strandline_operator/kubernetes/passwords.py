@@ -1,8 +1,17 @@
 """Stores each User's password and client settings in a Secret with the User's name and namespace.
 
-The operator changes only Secrets that it created. It learns the owner of a Secret from its metadata, which the API server
-sends without the content. This module also reads labelled password sources, and the listener's CA certificate.
-Kubernetes removes a Secret with its User. A Secret that was restored without its owner is adopted, so its password stays.
+The controller decides which password a User has (`controller.users.user_passwords`), and does not depend on Kubernetes.
+This module implements its storage interfaces with Secrets:
+
+- `SecretPasswords` reads and writes the Secret that an application mounts in order to connect as a User.
+- `ApiSecretReader` reads a *password source*: a Secret in which an administrator supplies a User's password.
+- `login_connection` chooses the listener whose address goes into the client settings.
+
+A Secret with the User's name may belong to another application. The operator therefore first reads only the Secret's
+metadata, and changes the Secret only if it belongs to the User. Kubernetes deletes the Secret together with that User.
+
+Backup tools restore a Secret without its owner reference. The User then *adopts* the Secret, so that the password does
+not change under the applications that use it.
 """
 
 from __future__ import annotations
@@ -42,19 +51,27 @@ from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, 
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import is_orphan, is_owned
 
+# Identifies the client settings in a Secret, so that outdated ones are detected from the metadata alone. The value
+# begins with the username (see `StoredPassword.settings`).
 ANNOTATION_SETTINGS: Final = "strandline.io/made-for"
 ANNOTATION_ADOPTED: Final = "strandline.io/adopted"
-"""The UIDs of an adopted Secret and of its User. The first UID makes the annotation void in a restored copy."""
+"""Records an adoption as the UID of the Secret and the UID of its User, separated by a space.
+
+If the Secret is backed up and restored again, it gets a new UID. The annotation then no longer matches and is ignored,
+so the restored User can adopt the Secret.
+"""
 
 
 def login_connection(cluster: Cluster) -> Connection | None:
-    """Return how clients with a password connect. A listener inside the Kubernetes cluster is preferred."""
+    """Return how clients with a password connect, or None if no listener accepts passwords.
+
+    A listener that already has an address is preferred, and among those a listener inside the Kubernetes cluster.
+    """
     statuses = cluster.status.get("listeners") or ()
     addresses = {status["name"]: status.get("bootstrap", "") for status in statuses}
     listeners = [listener for listener in client_listeners(cluster.spec) if listener.authentication == SCRAM]
     if not listeners:
         return None
-    # Having an address matters more than being inside the Kubernetes cluster.
     preferred = min(
         listeners, key=lambda listener: (not addresses.get(listener.name), listener.type != CLUSTER_IP)
     )
@@ -69,7 +86,10 @@ def login_connection(cluster: Cluster) -> Connection | None:
 
 
 def _reserved_secrets(cluster: Cluster) -> frozenset[str]:
-    """Return the names of the Cluster's Secrets. Those of `spec.pod` are left out, because a sidecar may be a User."""
+    """Return the names of the Secrets that the Cluster itself uses, and that a User's Secret must therefore not have.
+
+    The Secrets in `spec.pod` are not reserved, because a sidecar may mount a User's Secret in order to connect.
+    """
     names = {credentials_secret_name(cluster.name), f"{cluster.name}-inter-broker"}
     if any((listener.get("tls") or {}).get("issuer") for listener in cluster.spec["listeners"]):
         names.add(f"{cluster.name}-ca")
@@ -92,19 +112,24 @@ def _named_secrets(value: object) -> Iterator[str]:
 
 
 class ApiSecretReader:
-    """See `controller.users.user_passwords.SecretReader`."""
+    """Reads Secrets that belong to no User. It implements `controller.users.user_passwords.SecretReader`."""
 
     def __init__(self, client: KubernetesClient) -> None:
         self._client = client
 
     async def version(self, namespace: str, name: str) -> str | None:
-        """See `SecretReader.version`."""
+        """Return the resource version of a Secret without reading its data, or None if the Secret is missing."""
         with _as_store_error(name):
             secret = await self._client.metadata("Secret", namespace, name)
         return secret["metadata"]["resourceVersion"] if secret is not None else None
 
     async def source(self, namespace: str, reference: SecretKey, *, with_password: bool) -> Source | None:
-        """See `SecretReader.source`. Both kinds of reads check the label, because it can change between them."""
+        """Return a password source, or None if its Secret is missing, is being deleted, or lacks the label.
+
+        The label `LABEL_PASSWORD_SOURCE` marks a Secret as one that may be copied. Without `with_password`, only the
+        metadata is read and the result has an empty password. The label is checked on both kinds of read, because it
+        can be removed between them.
+        """
         read = self._client.get if with_password else self._client.metadata
         with _as_store_error(reference.name):
             secret = await read("Secret", namespace, reference.name)
@@ -118,7 +143,7 @@ class ApiSecretReader:
 
 
 class SecretPasswords:
-    """See `controller.users.user_passwords.Passwords`."""
+    """Keeps each User's password in a Secret. It implements `controller.users.user_passwords.Passwords`."""
 
     advice = "add a listener with authentication.type scram-sha-512"
 
@@ -127,11 +152,15 @@ class SecretPasswords:
         self.secret_reader = ApiSecretReader(client)
 
     def place(self, user: User) -> str:
-        """See `Passwords.place`."""
+        """Return where the password is stored, for use in messages."""
         return f"Secret {user.name}"
 
     async def metadata_of(self, user: User) -> StoredPassword | None:
-        """See `Passwords.metadata_of`."""
+        """Return the version and the settings of a User's Secret without reading its data, or None if it is missing.
+
+        A restored Secret is adopted first, which is a write. Raises ForeignSecretError if the Secret belongs to another
+        owner.
+        """
         with _as_store_error(user.name):
             secret = await self._client.metadata("Secret", user.meta.namespace, user.name)
         if secret is None:
@@ -145,11 +174,13 @@ class SecretPasswords:
         return _stored_password(secret)
 
     async def _adopt(self, secret: Object, user: User) -> Object:
-        """Make the User the owner of a restored Secret.
+        """Make the User the owner of a restored Secret, and return the changed Secret.
 
-        OpenShift denies a new owner reference to a subject that may not delete Secrets. The annotation alone then keeps a
-        later User of this name from inheriting the password.
+        OpenShift lets a client add an owner reference only if the client may also delete the object. If the write is
+        denied, the adoption is recorded in the annotation alone. Kubernetes will then not delete the Secret with its
+        User, but the annotation still keeps a later User of the same name from inheriting the password.
         """
+        # These two fields make the patch fail if the Secret has been changed or replaced since it was read.
         metadata = {key: secret["metadata"][key] for key in ("uid", "resourceVersion")}
         metadata["annotations"] = {ANNOTATION_ADOPTED: f"{metadata['uid']} {user.uid}"}
         owned = metadata | {"ownerReferences": [_owner_reference(user)]}
@@ -162,7 +193,8 @@ class SecretPasswords:
                 )
 
     async def read(self, user: User) -> str:
-        """See `Passwords.read`."""
+        """Return the User's password, or an empty string if there is none. Raises ForeignSecretError."""
+        # This call also checks the owner, so the data of a foreign Secret is not requested.
         if await self.metadata_of(user) is None:
             return ""
         with _as_store_error(user.name):
@@ -172,7 +204,10 @@ class SecretPasswords:
     async def write(
         self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
     ) -> StoredPassword:
-        """See `Passwords.write`."""
+        """Store `values` as the data of the User's Secret, and `settings` as its `ANNOTATION_SETTINGS`.
+
+        `old` is what the caller last read, or None if there was no Secret. Raises Conflict if that is no longer true.
+        """
         data = {name: base64.b64encode(text.encode()).decode() for name, text in values.items()}
         secret = new_secret(user.name, data)
         secret["metadata"] |= {
@@ -191,7 +226,9 @@ class SecretPasswords:
                     "resourceVersion": version,
                     "annotations": secret["metadata"]["annotations"],
                 }
-                removals = dict.fromkeys((CA_KEY, *KEYS_WITH_PASSWORD))  # A null removes a key.
+                # In a merge patch, null removes a key. A former password or CA thus cannot remain under a key that
+                # `values` lacks.
+                removals = dict.fromkeys((CA_KEY, *KEYS_WITH_PASSWORD))
                 patch = {"metadata": metadata, "data": removals | data}
                 stored = await self._client.merge("Secret", user.meta.namespace, user.name, patch)
         if stored is None:
@@ -199,7 +236,11 @@ class SecretPasswords:
         return _stored_password(stored)
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str | None:
-        """See `Passwords.ca_certificate`. Without `ca.crt`, a self-signed certificate in `tls.crt` is the CA."""
+        """Return the PEM certificates with which clients verify a listener, or None if its Secret is missing.
+
+        They come from `ca.crt`, or else are the self-signed certificates in `tls.crt`. The result is empty if there are
+        neither.
+        """
         try:
             secret = await self._client.get("Secret", namespace, tls_secret)
         except ApiRejection as error:
@@ -217,7 +258,7 @@ class SecretPasswords:
         return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in trusted)
 
     async def keep_only(self, users: Iterable[User]) -> None:
-        """See `Passwords.keep_only`. Kubernetes garbage-collects a deleted User's Secret."""
+        """Do nothing, because Kubernetes itself deletes the Secret of a deleted User."""
 
 
 def _password_in(secret: Object, key: str) -> str:
@@ -235,7 +276,8 @@ def _owner_reference(user: User) -> Object:
 
 
 def _is_adoptable(secret: Object, user: User) -> bool:
-    # The Cluster's own Secrets have the same labels, but no client settings.
+    """Return whether the operator wrote a Secret for this username, and the Secret now belongs to no User."""
+    # The labels are not enough, because the Cluster's own Secrets have them too. Those Secrets have no client settings.
     is_for_user = _stored_password(secret).settings.startswith(f"{user.username} ")
     return is_for_user and is_orphan(secret, _labels(user)) and not _adopter_of(secret)
 
@@ -257,6 +299,11 @@ def _certificates(encoded: str) -> list[x509.Certificate]:
 
 @contextlib.contextmanager
 def _as_store_error(secret_name: str) -> Iterator[None]:
+    """Translate a rejected request into the errors that the controller handles.
+
+    Status 404 or 409 means that the Secret was deleted or changed after it was read, and becomes Conflict. Any other
+    rejection becomes Invalid.
+    """
     try:
         yield
     except ApiRejection as rejection:

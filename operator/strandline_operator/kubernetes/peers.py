@@ -1,10 +1,16 @@
-"""Computes which sources two lists of NetworkPolicy peers both admit. Pure.
+"""Computes the intersection of two lists of NetworkPolicy peers, or of two lists of CIDRs.
 
-During a rolling update, a port may lose clients but not gain any (`exposure`). For example, if the namespaces `a` and `b`
-become `b` and `c`, the port admits only `b` until the update ends.
+A *peer* is one entry in the `from` list of an ingress rule. It admits *sources* of traffic: either the addresses in an
+`ipBlock`, or the pods that match a namespace selector and a pod selector. A list admits a source if any of its peers
+does.
 
-A result never admits a source that one of the lists rejects. It can admit fewer than both, because a peer does not tell
-whether the addresses of its pods are in another peer's `ipBlock`.
+During a rolling update, `exposure` lets a port lose clients but not gain any. For example, if the spec changes the
+admitted namespaces from A and B to B and C, the port admits only B until the update ends. Kubernetes has no way to
+require two lists at once, so this module writes a new list for the sources that both admit.
+
+The module looks only at the peers, and not at the pods that exist. It therefore cannot tell whether the pods of one
+peer have addresses in the `ipBlock` of another. In any such doubt it leaves the sources out. A result may thus be too
+narrow, but it never admits a source that one of the lists rejects.
 """
 
 from __future__ import annotations
@@ -18,13 +24,15 @@ from strandline_cluster.model import Object
 Peers = list[Object] | None
 """The `from` of an ingress rule. As in `spec.networkPolicy`, None admits every source and an empty list admits none."""
 
+# Kubernetes gives every namespace this label, with the namespace's name as its value.
 _NAMESPACE_NAME: Final = "kubernetes.io/metadata.name"
-# Each change of the peers during one update can multiply the number of overlaps. Further overlaps are not admitted.
+# An overlap is the intersection of one current peer with one wanted peer. The result becomes the current list of the
+# next edit, so several edits during one update could multiply their number. Overlaps beyond this limit are left out.
 _MAX_OVERLAPS: Final = 100
 
 
 class _Requirement(NamedTuple):
-    """One entry of a label selector's `matchExpressions`."""
+    """One condition of a label selector, in the form of `matchExpressions`. A `matchLabels` entry has the operator In."""
 
     key: str
     operator: str
@@ -60,7 +68,11 @@ def admits_all(outer: Peers, inner: Peers, namespace: str) -> bool:
 
 
 def common_ranges(current: Sequence[str], wanted: Sequence[str]) -> list[str]:
-    """Return the CIDRs of the addresses that are in both lists of CIDRs."""
+    """Return the CIDRs of the addresses that are in both lists of CIDRs.
+
+    Two CIDRs are either disjoint, or one contains the other. The intersection therefore consists of each CIDR that lies
+    within a CIDR of the other list.
+    """
     ranges = [cidr for cidr in wanted if any(_is_subnet(cidr, other) for other in current)]
     for cidr in current:
         if cidr not in ranges and any(_is_subnet(cidr, other) for other in wanted):
@@ -76,8 +88,10 @@ def _contains(outer: Object, inner: Object, namespace: str) -> bool:
         return _block_contains(outer["ipBlock"], inner["ipBlock"])
     if "ipBlock" in outer or "ipBlock" in inner:
         return False
-    has_namespaces = _implies(_namespaces(inner, namespace), _namespaces(outer, namespace))
-    return has_namespaces and _implies(_pods(inner), _pods(outer))
+    covers_namespaces = _implies(
+        _namespace_requirements(inner, namespace), _namespace_requirements(outer, namespace)
+    )
+    return covers_namespaces and _implies(_pod_requirements(inner), _pod_requirements(outer))
 
 
 def _overlap(first: Object, second: Object, namespace: str) -> Object | None:
@@ -86,21 +100,23 @@ def _overlap(first: Object, second: Object, namespace: str) -> Object | None:
         return _block_overlap(first["ipBlock"], second["ipBlock"])
     if "ipBlock" in first or "ipBlock" in second:
         return None
-    namespaces = _selector([*_namespaces(first, namespace), *_namespaces(second, namespace)])
-    pods = _selector([*_pods(first), *_pods(second)])
+    namespaces = _selector(
+        [*_namespace_requirements(first, namespace), *_namespace_requirements(second, namespace)]
+    )
+    pods = _selector([*_pod_requirements(first), *_pod_requirements(second)])
     if namespaces is None or pods is None:
         return None
     return {"namespaceSelector": namespaces, "podSelector": pods}
 
 
-def _namespaces(peer: Object, own_namespace: str) -> list[_Requirement]:
+def _namespace_requirements(peer: Object, own_namespace: str) -> list[_Requirement]:
     """Return what a peer requires of a source's namespace. Without a selector, it requires the policy's namespace."""
     if peer.get("namespaceSelector") is None:
         return [_Requirement(_NAMESPACE_NAME, "In", frozenset({own_namespace}))]
     return _requirements(peer["namespaceSelector"])
 
 
-def _pods(peer: Object) -> list[_Requirement]:
+def _pod_requirements(peer: Object) -> list[_Requirement]:
     return _requirements(peer.get("podSelector") or {})
 
 
@@ -114,7 +130,11 @@ def _requirements(selector: Object) -> list[_Requirement]:
 
 
 def _implies(given: Sequence[_Requirement], required: Sequence[_Requirement]) -> bool:
-    """Return whether all labels that meet `given` also meet `required`."""
+    """Return whether every set of labels that meets `given` certainly meets `required` too.
+
+    For example, "team in (a)" implies "team in (a, b)". A requirement with another operator than In is implied only by
+    an identical one.
+    """
 
     def follows(requirement: _Requirement, fact: _Requirement) -> bool:
         both_list_values = requirement.operator == "In" and fact.operator == "In"
@@ -126,7 +146,10 @@ def _implies(given: Sequence[_Requirement], required: Sequence[_Requirement]) ->
 
 
 def _selector(requirements: Sequence[_Requirement]) -> Object | None:
-    """Return the selector with all these requirements, or None if they leave some label no value."""
+    """Return one label selector with all these requirements, or None if their In requirements contradict each other.
+
+    The In requirements for a label are merged into one that has their common values.
+    """
     allowed_values: dict[str, frozenset[str]] = {}
     expressions: list[Object] = []
     for key, operator, values in dict.fromkeys(requirements):
@@ -147,6 +170,7 @@ def _block_contains(outer: Object, inner: Object) -> bool:
     """Return whether one `ipBlock` contains another. A *hole* is a CIDR in a block's `except`."""
     if not _is_subnet(inner["cidr"], outer["cidr"]):
         return False
+    # Addresses that `outer` excludes must be either outside `inner`, or excluded by `inner` too.
     for hole in outer.get("except") or ():
         overlaps = _is_subnet(hole, inner["cidr"]) or _is_subnet(inner["cidr"], hole)
         if overlaps and not any(_is_subnet(hole, inner_hole) for inner_hole in inner.get("except") or ()):
@@ -155,7 +179,7 @@ def _block_contains(outer: Object, inner: Object) -> bool:
 
 
 def _block_overlap(first: Object, second: Object) -> Object | None:
-    # Two CIDRs are either disjoint, or one contains the other.
+    """Return a peer for the addresses in both blocks, or None: the smaller CIDR without the holes of either block."""
     ranges = common_ranges([first["cidr"]], [second["cidr"]])
     if not ranges:
         return None

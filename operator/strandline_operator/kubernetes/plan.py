@@ -1,4 +1,7 @@
-"""Computes the writes that bring a Cluster's objects to their desired state. Pure and level-triggered.
+"""Computes the writes that bring a Cluster's Kubernetes objects to their desired state.
+
+`plan` compares the objects that the operator wants with those that exist, and returns a list of steps for the caller to
+carry out. It does no I/O and remembers nothing, so a step that fails is planned again the next time.
 
 Two checks find differences. An annotation with the digest of the last applied object detects changes of the desired
 state, including removed fields. A comparison of each desired field with the stored value detects changes by other
@@ -22,6 +25,7 @@ ANNOTATION_APPLIED: Final = "strandline.io/applied"
 # Kinds whose objects can become obsolete. All other objects exist as long as the Cluster does.
 REMOVABLE: Final = ("Service", "NetworkPolicy", "TLSRoute")
 
+# An object's kind and name.
 Key = tuple[str, str]
 
 
@@ -44,14 +48,12 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """An object has the name of a desired object, but the Cluster does not own it.
-
-    `leaving` means that it belonged to a deleted Cluster of the same name and will be garbage-collected soon.
-    """
+    """An object has the name of a desired object, but the Cluster does not own it and must not overwrite it."""
 
     kind: str
     name: str
     leaving: bool
+    """Whether the object belonged to a deleted Cluster of the same name, and will thus be garbage-collected soon."""
 
 
 Step = Apply | Remove | Blocked
@@ -70,9 +72,7 @@ def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: s
     steps: list[Step] = []
     for obj in desired:
         existing = observed.get(key_of(obj))
-        if existing is not None and not (
-            is_owned(existing, owner_uid) or is_restored(existing, obj["metadata"]["labels"])
-        ):
+        if existing is not None and not _may_overwrite(existing, obj, owner_uid):
             steps.append(Blocked(*key_of(obj), leaving=_was_owned_by_cluster(existing)))
             continue
         wanted = stamped(obj)
@@ -82,6 +82,11 @@ def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: s
     wanted_keys = {key_of(obj) for obj in desired}
     steps += surplus(observed.values(), wanted_keys, owner_uid)
     return steps
+
+
+def _may_overwrite(existing: Object, desired: Object, owner_uid: str) -> bool:
+    """Return whether the Cluster owns the existing object, or may adopt it because a backup has restored it."""
+    return is_owned(existing, owner_uid) or is_restored(existing, desired["metadata"]["labels"])
 
 
 def surplus(observed: Iterable[Object], wanted: Iterable[Key], owner_uid: str) -> list[Step]:
@@ -98,7 +103,7 @@ def surplus(observed: Iterable[Object], wanted: Iterable[Key], owner_uid: str) -
 
 
 def stamped(obj: Object) -> Object:
-    """Return the object with its own digest as an annotation."""
+    """Return a copy of the object with its digest in `ANNOTATION_APPLIED`. Objects are always applied in this form."""
     metadata = obj["metadata"]
     annotations = {**metadata.get("annotations", {}), ANNOTATION_APPLIED: checksum(obj)}
     return {**obj, "metadata": {**metadata, "annotations": annotations}}
@@ -163,7 +168,10 @@ def is_orphan(obj: Object, labels: Mapping[str, str]) -> bool:
 
 
 def is_restored(obj: Object, labels: Mapping[str, str]) -> bool:
-    """Return whether an operator has applied an object that has these labels and no owner."""
+    """Return whether an object looks like one of the operator's that a backup tool has restored without its owner.
+
+    It must be an orphan with these labels, and have the annotation that the operator adds to everything it applies.
+    """
     was_applied = ANNOTATION_APPLIED in (obj["metadata"].get("annotations") or {})
     return was_applied and is_orphan(obj, labels)
 

@@ -1,8 +1,16 @@
-"""Merges `Cluster.spec.pod` into the pod template that the operator builds. Pure.
+"""Merges a user's `Cluster.spec.pod` into the pod template that the operator builds for the brokers.
 
-Lists are merged by name, and the operator's entries come first. If the user's entry would replace one of them, the entry
-is *ignored* and the rest applies. If anything is unsafe (`pod_security`) or inconsistent, the whole overlay is *rejected*
-and none of it reaches the template.
+`spec.pod` is called the *overlay* here. It lets a user add scheduling rules, labels, environment variables, volumes and
+containers to the brokers' pods, but it must not break the broker. `merge_overlay` does no I/O, and has three steps:
+
+1. `pod_security` checks that the overlay requests no privilege that the installation forbids.
+2. `_conflicts` checks that the result would be a valid pod.
+3. `_Merger` adds the overlay to a copy of the template. In each list, the operator's entries come first.
+
+If step 1 or 2 finds a problem, the whole overlay is *rejected*, and none of it reaches the template. In step 3, an
+entry that would replace something of the operator's is *ignored*, and the rest still applies. For example, a mount at
+/etc/strandline is ignored, whereas a privileged sidecar is rejected. The result has a message for each case, which the
+operator reports in the Cluster's status.
 """
 
 from __future__ import annotations
@@ -20,6 +28,7 @@ from strandline_operator.kubernetes.pod_security import PodPermissions, capabili
 
 Fields = dict[str, Any]
 
+# The operator sets none of these fields, so they are copied from the overlay as they are.
 _SCHEDULING_FIELDS: Final = ("nodeSelector", "tolerations", "affinity", "priorityClassName")
 # These variables choose the broker's settings, its API server and the code that it runs.
 _RESERVED_PREFIXES: Final = ("STRANDLINE_", "KUBERNETES_", "PYTHON", "LD_")
@@ -44,11 +53,13 @@ _RESERVED_PATHS: Final = (
 
 
 class MergedTemplate(NamedTuple):
-    """A pod template, with a message for each field of `spec.pod` that was ignored or that caused a rejection."""
+    """The result of `merge_overlay`."""
 
     template: Fields
     ignored: tuple[str, ...] = ()
+    """A message for each entry of `spec.pod` that was left out of `template`."""
     rejected: tuple[str, ...] = ()
+    """A message for each reason to reject `spec.pod`. If there is any, `template` is the operator's unchanged template."""
 
 
 def merge_overlay(base: Fields, pod: Mapping[str, Any], permissions: PodPermissions) -> MergedTemplate:
@@ -75,9 +86,14 @@ def _without_nulls(value: Any) -> Any:
 
 
 def _conflicts(spec: Fields, overlay: Fields) -> Iterator[str]:
-    """Yield duplicate names, unknown volumes and port clashes, which would otherwise fail after a broker has stopped."""
+    """Yield a message for each duplicate container name, unknown volume, and port that the broker already uses.
+
+    Without this check, such a mistake would show only when a pod is replaced, after its broker has already been
+    stopped.
+    """
     name_counts: Counter[str] = Counter()
-    # Each container with the prefix of its messages. The overlay itself has the mounts of the broker's container.
+    # Each container is paired with the prefix for its messages. The mounts of the broker's container are at the top
+    # level of the overlay, so the overlay itself stands for that container.
     containers = [("", overlay)]
     for field in ("initContainers", "sidecars"):
         for container in overlay.get(field, ()):
@@ -103,7 +119,10 @@ def _conflicts(spec: Fields, overlay: Fields) -> Iterator[str]:
 
 
 class _Merger:
-    """Merges a validated overlay into `template`, and collects what it ignores."""
+    """Merges a validated overlay into `template`, and adds a message to `ignored` for each entry that it leaves out.
+
+    It changes both arguments in place, so the caller passes copies. In the methods, *own* means set by the operator.
+    """
 
     def __init__(self, template: Fields, overlay: Fields) -> None:
         self.template = template
@@ -111,6 +130,7 @@ class _Merger:
         self._overlay = overlay
         self._spec: Fields = template["spec"]
         self._broker: Fields = self._spec["containers"][0]
+        # The data volume comes from the StatefulSet's claim template, so it is not among the pod template's volumes.
         self._own_volumes = {DATA_VOLUME, *(volume["name"] for volume in self._spec["volumes"])}
 
     def merge(self) -> None:
@@ -132,6 +152,7 @@ class _Merger:
         self.ignored.append(f"{path} ({reason})")
 
     def _merge_spread(self) -> None:
+        """Add the user's topology spread constraints. One without a label selector gets the selector of the brokers."""
         constraints = self._spec["topologySpreadConstraints"]
         own_keys = {
             (constraint["topologyKey"], constraint["whenUnsatisfiable"]) for constraint in constraints
@@ -144,6 +165,7 @@ class _Merger:
                 constraints.append({"labelSelector": default_selector, **constraint})
 
     def _merge_metadata(self) -> None:
+        """Add the user's labels and annotations, except the placement annotation, which the operator writes per pod."""
         metadata = self.template["metadata"]
         for field in ("labels", "annotations"):
             own, wanted = metadata[field], self._overlay.get(field, {})
@@ -155,7 +177,8 @@ class _Merger:
             metadata[field] = wanted | own
 
     def _merge_security_contexts(self) -> None:
-        # The pod's context consists of defaults. The restrictions of the broker's container are fixed.
+        # The operator's values for the pod are only defaults, which the overlay may replace. Its restrictions for the
+        # broker's container are fixed, so there the overlay can only add fields.
         self._spec["securityContext"] |= _with_root_enabled(self._overlay.get("securityContext", {}))
         context = self._broker["securityContext"]
         fixed = {"privileged": False, **context}
@@ -169,7 +192,8 @@ class _Merger:
         own = {variable["name"] for variable in self._broker["env"]}.union(_RESERVED_VARIABLES)
         for variable in self._overlay.get("env", ()):
             name = variable["name"]
-            # A process reads the entry `PATH=a` with the value `b` as the variable PATH.
+            # A name with an equals sign could bypass the other checks. A process reads the name "PATH=a" with the value
+            # "b" as the variable PATH with the value "a=b".
             if name in own or name.startswith(_RESERVED_PREFIXES) or "=" in name:
                 advice = "; use spec.brokerConfig" if name.startswith("STRANDLINE_") else ""
                 self._ignore(f"env[{name}]", f"reserved{advice}")
@@ -194,6 +218,7 @@ class _Merger:
                 self._broker["volumeMounts"].append(mount)
 
     def _merge_containers(self, field: str, *, into: str) -> None:
+        """Append the containers in the overlay's `field` to the list `into` of the pod's spec."""
         for container in self._overlay.get(field, ()):
             path = f"{field}[{container['name']}]"
             if container["name"] in (CONTAINER, PERMISSIONS_CONTAINER):
@@ -231,7 +256,11 @@ def _overlapping_path(mount_path: str) -> str:
 
 
 def _with_root_enabled(context: Fields) -> Fields:
-    """Return a context in which user 0 can start: the kubelet rejects it under the pod's default `runAsNonRoot`."""
+    """Return a security context that also turns off `runAsNonRoot` if it requests user 0.
+
+    The operator's pods default to `runAsNonRoot`, under which the kubelet would not start that container.
+    `pod_security` has already checked that the installation allows root.
+    """
     return {"runAsNonRoot": False, **context} if context.get("runAsUser") == 0 else context
 
 
@@ -241,7 +270,8 @@ def _with_restricted_defaults(context: Fields) -> Fields:
     capabilities = {"drop": ["ALL"]}
     if added:
         capabilities["add"] = [capability_name(name) for name in added]
-    # Kubernetes does not accept `allowPrivilegeEscalation: false` together with these.
+    # Kubernetes does not accept `allowPrivilegeEscalation: false` for a privileged container or together with
+    # SYS_ADMIN.
     escalates = context.get("privileged", False) or "SYS_ADMIN" in capabilities.get("add", ())
     return {
         "allowPrivilegeEscalation": escalates,

@@ -1,8 +1,12 @@
-"""Tells a pod that starts slowly from a pod that will not start without help. Pure.
+"""Tells a pod that starts slowly from a pod that will not start without help.
+
+The operator reports a pod that is not running in the status of its Cluster, Mirror or Table. At first the report says
+only that the pod is awaited. After a deadline the pod counts as *stalled*, which tells an administrator to act. This
+module computes that deadline and describes the cause. It does no I/O.
 
 A pod *makes progress* when one of its conditions changes: it is scheduled, gets its sandbox, is initialized, or becomes
-ready. Deadlines count from the last progress. The pod stores that time, so they survive a restart of the operator, and a
-pod that is replaced begins again.
+ready. Deadlines count from the last progress. That time is in the pod's status, so a restart of the operator does not
+reset a deadline, whereas replacing the pod does.
 
 | the pod | stalls after |
 |---|---|
@@ -10,6 +14,9 @@ pod that is replaced begins again.
 | waits for a node, a volume, a sidecar or its termination, or its broker has lost its Lease | `WAIT_DEADLINE_MS` |
 | runs an init container, which may be copying a volume | `INIT_DEADLINE_MS` |
 | pulls an image without an error, or its broker recovers logs or catches up | never |
+
+`stall_time_of` returns a deadline even for the last row. A broker's pod is reported only if there is also a reason to
+give, and `silent_failure` gives none in those cases.
 """
 
 from __future__ import annotations
@@ -29,19 +36,23 @@ from strandline_operator.kubernetes.pods import (
     repeated_crash,
 )
 
-# The kubelet has tried three or four times by then.
+# By this time the kubelet has tried a failing container three or four times, so the failure is unlikely to be
+# transient.
 FAILURE_DEADLINE_MS: Final = 90_000
 # An autoscaler needs several minutes for a node, and a volume needs six minutes to leave a failed node.
 WAIT_DEADLINE_MS: Final = 600_000
 INIT_DEADLINE_MS: Final = 3_600_000
-# An init container is named once it has run for this long.
+# The status mentions an init container once it has run for this long.
 _LONG_INIT_MS: Final = 60_000
 # A container that has crashed repeatedly counts as failing until it has run for this long.
 _PROBATION_MS: Final = 60_000
 
 
 def stall_time_of(pod: Object) -> float:
-    """Return the wall-clock milliseconds at which a pod that does not run has waited too long, or `NEVER`."""
+    """Return the wall-clock time in milliseconds from which a pod that is still not running counts as stalled.
+
+    The result is `NEVER` if the pod has no timestamp to count from.
+    """
     terminates_at = pod["metadata"].get("deletionTimestamp")
     if terminates_at:
         return parse_time_ms(terminates_at) + WAIT_DEADLINE_MS
@@ -65,7 +76,11 @@ def long_init_container(pod: Object, now_ms: int) -> str:
 
 
 def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
-    """Describe why a pod that is past its deadline and shows no error needs help, or return an empty string."""
+    """Describe why a pod needs help although Kubernetes reports no error for it, or return an empty string.
+
+    The caller asks only after the pod's deadline has passed. `holds_lease` is whether the pod's broker has a valid
+    Lease.
+    """
     if is_ready(pod):
         return ""
     if pod["metadata"].get("deletionTimestamp"):
@@ -76,19 +91,26 @@ def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
         if _running_for_less_than(restarted, _PROBATION_MS, now_ms):
             last_exit = describe_exit(restarted["lastState"]["terminated"])
             return f"container {restarted['name']} keeps restarting: {last_exit}"
+        # The container has stopped crashing, so it gets the usual time to become ready.
         if _running_for_less_than(restarted, WAIT_DEADLINE_MS, now_ms):
             return ""
     if only_sidecar_is_unready(pod):
         names = [status["name"] for status in container_statuses(pod) if not status.get("ready")]
         return f"container {', '.join(names)} does not become ready; check its log and its readiness probe"
-    # A broker recovers its logs before it takes its Lease, and passes the startup probe only after that.
+    # A broker that holds its Lease is alive, and may be catching up. A broker that has not passed its startup probe may
+    # still be recovering its logs, which it does before it takes the Lease. Any other broker has had a Lease and lost
+    # it.
     if holds_lease or not broker_status(pod).get("started"):
         return ""
     return "its broker has lost its Lease; check the pod's log and its node"
 
 
 def waiting_since(pod: Object) -> str:
-    """Return the time from which a pod's Events can explain its wait. Scheduling resolves the warnings before it."""
+    """Return the timestamp from which a pod's Events can explain why the pod is waiting now.
+
+    That is when the pod was scheduled, or else when it was created. A warning from before the scheduling, such as one
+    about a lack of nodes, no longer applies.
+    """
     for condition in (pod.get("status") or {}).get("conditions") or ():
         is_scheduled = condition.get("type") == "PodScheduled" and condition.get("status") == "True"
         if is_scheduled and condition.get("lastTransitionTime"):
@@ -104,19 +126,26 @@ def _last_progress_ms(pod: Object) -> int | None:
 
 
 def _running_init_container(pod: Object) -> Object | None:
-    """Return the status of the init container that the pod waits for. Sidecars are init containers that keep running."""
+    """Return the status of the running init container that the pod waits for, or None.
+
+    An init container with `restartPolicy: Always` is a sidecar that keeps running. The pod waits for it only until it
+    has started.
+    """
     specs = (pod.get("spec") or {}).get("initContainers") or ()
     sidecars = {spec.get("name") for spec in specs if spec.get("restartPolicy") == "Always"}
     statuses: list[Object] = (pod.get("status") or {}).get("initContainerStatuses") or []
     for status in statuses:
-        is_awaited = status.get("name") not in sidecars or not status.get("started")
-        if is_awaited and "running" in (status.get("state") or {}):
+        blocks_pod = status.get("name") not in sidecars or not status.get("started")
+        if blocks_pod and "running" in (status.get("state") or {}):
             return status
     return None
 
 
 def _restarted_container(pod: Object) -> Object | None:
-    """Return the status of an unready container that runs again after repeated restarts and a recent failure."""
+    """Return the status of a container that is probably in a crash loop although it is running right now, or None.
+
+    Such a container is not ready, has been restarted more than once, and has failed since the pod's last progress.
+    """
     progress_ms = _last_progress_ms(pod) or 0
     for status in container_statuses(pod):
         last_exit = (status.get("lastState") or {}).get("terminated") or {}

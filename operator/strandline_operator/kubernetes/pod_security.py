@@ -1,10 +1,20 @@
-"""Checks `Cluster.spec.pod` for anything that gives a pod access to its node or more privileges. Pure.
+"""Checks `Cluster.spec.pod` for anything that gives a pod access to its node or more privileges.
 
-The operator creates pods on behalf of users who may not be allowed to create pods themselves. The rules follow the
-"restricted" Pod Security Standard. They are an allow-list: a field that is not listed here is rejected, including fields
-that a later Kubernetes version adds. Values that affect security must have their exact type, so `"0"` is not a user id.
+The operator creates pods on behalf of users who may not be allowed to create pods themselves. Without this check, a
+user who may edit a Cluster could take over a node through a privileged sidecar. `pod_overlay` therefore calls
+`violations` before it merges anything.
 
-A rule takes a value and its path, and yields a `Violation` for each problem. `PodPermissions` waives some violations.
+The rules follow the "restricted" Pod Security Standard. They are an allow-list: a field that is not listed here is
+rejected, including fields that a later Kubernetes version adds. Values that affect security must have their exact type,
+so `"0"` is not a user id.
+
+A *rule* is a function that takes a value and its path, and yields a `Violation` for each problem. The first half of
+this module defines small rules and functions that combine them. The second half uses those to mirror the structure of a
+pod, and ends with `_POD`. For example, this rule accepts a list of mappings whose only field is a `hostPort` of 0:
+
+    _list(_object({"hostPort": _restricted(int, [0])}))
+
+Some violations have a *waiver*, which is a value of the Helm chart with which an administrator allows them.
 """
 
 from __future__ import annotations
@@ -15,10 +25,12 @@ from typing import Any, Final, NamedTuple
 
 from strandline_cluster.validation.schema import child_path, did_you_mean
 
+# The waivers, by their names under `brokers.podTemplate` in the chart's values.
 _HOST_PATH: Final = "allowHostPath"
 _PRIVILEGED: Final = "allowPrivileged"
 _ROOT: Final = "allowRoot"
 _CAPABILITIES: Final = "allowedCapabilities"
+# The highest user or group id that Kubernetes accepts.
 _MAX_ID: Final = 2**31 - 1
 _SAFE_SYSCTLS: Final = (
     "kernel.shm_rmid_forced",
@@ -51,18 +63,23 @@ _PROFILE_ANNOTATIONS: Final = (
     "container.seccomp.security.alpha.kubernetes.io/",
     "seccomp.security.alpha.kubernetes.io/",
 )
+# The prefixes of the values of those annotations that keep the container confined.
 _CONFINED_PROFILES: Final = ("runtime/default", "docker/default", "localhost/")
 _TYPE_NAMES: Final = {str: "a string", int: "a number without quotes", bool: "true or false without quotes"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PodPermissions:
-    """The chart's `brokers.podTemplate` values."""
+    """The waivers that an installation has granted in the chart's `brokers.podTemplate` values."""
 
     host_path: bool = False
+    """Allows volumes that mount a path of the node."""
     privileged: bool = False
+    """Allows privileged containers and the other restricted values, such as host ports and unconfined profiles."""
     root: bool = False
+    """Allows the user or group 0."""
     capabilities: tuple[str, ...] = ()
+    """The Linux capabilities that containers may add."""
 
 
 class Violation(NamedTuple):
@@ -195,12 +212,14 @@ def _annotations(value: Mapping[str, str], path: str) -> Iterator[Violation]:
             yield Violation(child_path(path, name), f"is {profile}", _PRIVILEGED)
 
 
+# The rules for the parts of a pod follow, from the innermost parts to `_POD`.
 _STRING: Final = _typed(str)
-_UNSET: Final = _restricted(str, [""])
+_EMPTY_STRING: Final = _restricted(str, [""])
 _PROFILE: Final = _object(
     {"type": _restricted(str, ["RuntimeDefault", "Localhost"]), "localhostProfile": _STRING},
     required=["type"],
 )
+# The fields that the security contexts of a pod and of a container have in common.
 _SHARED_CONTEXT: Final[dict[str, Rule]] = {
     "runAsUser": _user_or_group,
     "runAsGroup": _user_or_group,
@@ -208,7 +227,12 @@ _SHARED_CONTEXT: Final[dict[str, Rule]] = {
     "seccompProfile": _PROFILE,
     "appArmorProfile": _PROFILE,
     "seLinuxOptions": _object(
-        {"level": _STRING, "type": _restricted(str, _SAFE_SELINUX_TYPES), "user": _UNSET, "role": _UNSET}
+        {
+            "level": _STRING,
+            "type": _restricted(str, _SAFE_SELINUX_TYPES),
+            "user": _EMPTY_STRING,
+            "role": _EMPTY_STRING,
+        }
     ),
 }
 _POD_CONTEXT: Final = _object(
@@ -230,11 +254,12 @@ _CONTAINER_CONTEXT: Final = _object(
         "capabilities": _object({"add": _list(_added_capability), "drop": _list(_STRING)}),
     }
 )
-# The kubelet sends these requests from the node's network, so `host` could reach any address that the node can.
+# The action of a probe or a lifecycle hook. The kubelet sends these requests from the node's network, so a `host` would
+# let the user reach any address that the node can reach.
 _HANDLER: Final[dict[str, Rule]] = {
     **_unchecked_fields("exec", "grpc", "sleep"),
-    "httpGet": _object({**_unchecked_fields("path", "port", "scheme", "httpHeaders"), "host": _UNSET}),
-    "tcpSocket": _object({"port": _unchecked, "host": _UNSET}),
+    "httpGet": _object({**_unchecked_fields("path", "port", "scheme", "httpHeaders"), "host": _EMPTY_STRING}),
+    "tcpSocket": _object({"port": _unchecked, "host": _EMPTY_STRING}),
 }
 _PROBE: Final = _object(
     _HANDLER
@@ -247,7 +272,7 @@ _PORT: Final = _object(
         "containerPort": _typed(int),
         "protocol": _STRING,
         "hostPort": _restricted(int, [0]),
-        "hostIP": _UNSET,
+        "hostIP": _EMPTY_STRING,
     },
     required=["containerPort"],
 )

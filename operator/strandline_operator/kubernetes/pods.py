@@ -1,8 +1,18 @@
-"""Watches a Cluster's pods and detects broker exits from their status.
+"""Reads the status of a Cluster's pods, and watches the pods for brokers that exit.
 
-A broker writes its incarnation id to its container's termination message (`termination_message_file`). A terminated
-container thus identifies the incarnation that exited, even if the next incarnation already holds the Lease. A
-force-deleted pod does not prove that its process has exited; only the Lease can show that.
+The functions answer questions about one pod, such as whether it is ready and why it is not running. `PodWatcher` keeps
+the pods of one Cluster in memory.
+
+The watcher also tells the controller when a broker's process has ended, so that the controller need not wait for the
+broker's Lease to expire. That report must name the right process, because the restarted broker may already hold the
+Lease. Each run of a broker's process is called an *incarnation*, and has its own id:
+
+1. The broker writes its incarnation id to its container's termination message (`termination_message_file`).
+2. When the container exits, the kubelet copies that message to the pod's status.
+3. The watcher finds the id there, and reports it once.
+
+The disappearance of a pod is not reported as an exit. A force-deleted pod may still be running on its node, and only
+its Lease can show that it has stopped.
 """
 
 from __future__ import annotations
@@ -23,8 +33,10 @@ from strandline_operator.kubernetes.services import HTTP_PORT_NAME
 
 logger = logging.getLogger(__name__)
 
+# Kubernetes labels each pod of a StatefulSet with its ordinal, which is the broker's id.
 POD_INDEX_LABEL = "apps.kubernetes.io/pod-index"
-_INCARNATION = "incarnation="
+# Begins the line of a termination message that has the incarnation id.
+_INCARNATION_PREFIX = "incarnation="
 
 
 def broker_id_of(pod: Object) -> int | None:
@@ -39,8 +51,8 @@ def ended_incarnations(pod: Object) -> Iterator[str]:
     for state in (status.get("lastState"), status.get("state")):
         terminated = (state or {}).get("terminated") or {}
         for line in (terminated.get("message") or "").splitlines():
-            if line.startswith(_INCARNATION):
-                yield line.removeprefix(_INCARNATION).strip()
+            if line.startswith(_INCARNATION_PREFIX):
+                yield line.removeprefix(_INCARNATION_PREFIX).strip()
 
 
 def container_statuses(pod: Object) -> list[Object]:
@@ -89,6 +101,7 @@ def container_failure(pod: Object) -> str:
 
 
 def _container_label(status: Object) -> str:
+    """Return the prefix that names a container in a message. Messages about the broker's own container have none."""
     return "" if status.get("name") == CONTAINER else f"container {status.get('name')}: "
 
 
@@ -97,18 +110,21 @@ def describe_exit(terminated: Object) -> str:
     if terminated.get("reason") == "OOMKilled":
         return "OOMKilled; raise the container's memory request and limit"
     lines = (terminated.get("message") or "").splitlines()
-    messages = [line.strip() for line in lines if line.strip() and not line.startswith(_INCARNATION)]
+    messages = [line.strip() for line in lines if line.strip() and not line.startswith(_INCARNATION_PREFIX)]
     detail = f": {messages[-1]}" if messages else "; see kubectl logs --previous"
     return f"exit code {terminated.get('exitCode')}{detail}"
 
 
 def waiting_reason(pod: Object) -> str:
     """Return why a pod's containers are not running, as `kubectl describe` reports it, or an empty string."""
-    return _obstacle(pod) or repeated_crash(pod)
+    return _start_obstacle(pod) or repeated_crash(pod)
 
 
 def repeated_crash(pod: Object) -> str:
-    """Describe a container that has failed again. The kubelet reports CrashLoopBackOff only some time after the exit."""
+    """Describe a container that has exited with an error after an earlier restart, or return an empty string.
+
+    The kubelet reports CrashLoopBackOff only some time after each exit. Until then, `container_failure` finds nothing.
+    """
     if pod["metadata"].get("deletionTimestamp"):
         return ""
     for entry in container_statuses(pod):
@@ -118,7 +134,7 @@ def repeated_crash(pod: Object) -> str:
     return ""
 
 
-def _obstacle(pod: Object) -> str:
+def _start_obstacle(pod: Object) -> str:
     """Return why a container cannot start or why the pod cannot be scheduled, or an empty string."""
     failure = container_failure(pod)
     if failure:
@@ -137,13 +153,20 @@ def never_ran(pod: Object) -> bool:
 
 
 def is_idle(pod: Object) -> bool:
-    """Return whether the broker is not running, and either has never started or is blocked by an error."""
+    """Return whether the broker is not running, and either has never started or is blocked by an error.
+
+    Such a broker serves no client, so a rolling update can replace its pod without reducing availability.
+    """
     running = "running" in (broker_status(pod).get("state") or {})
-    return not running and (never_ran(pod) or _obstacle(pod) != "")
+    return not running and (never_ran(pod) or _start_obstacle(pod) != "")
 
 
 class PodWatcher:
-    """Keeps `pods` (by name) up to date while `run` is running, and reports each broker exit once."""
+    """Keeps the pods of one Cluster in memory while `run` is running.
+
+    It calls `on_change` after every list and every event. It calls `on_ended` with the broker id and the incarnation id
+    once for each broker process that has exited.
+    """
 
     def __init__(
         self,
@@ -155,8 +178,10 @@ class PodWatcher:
         on_ended: Callable[[int, str], None],
         rng: random.Random,
     ) -> None:
+        # The Cluster's pods, by name.
         self.pods: dict[str, Object] = {}
-        # Set after the first complete list.
+        # Set after the first complete list, and never cleared. Until then, an empty `pods` does not mean that there are
+        # none.
         self.listed = asyncio.Event()
         # The latest creationTimestamp of any pod seen so far.
         self.newest = ""
@@ -166,11 +191,16 @@ class PodWatcher:
         self._on_change = on_change
         self._on_ended = on_ended
         self._rng = rng
-        # The exits already reported, by pod. A pod's status shows at most two.
+        # The incarnations that have been passed to `on_ended`, by pod name. A pod's status shows only the current and
+        # the previous state of a container, so older incarnations cannot appear again and are forgotten.
         self._reported: dict[str, tuple[str, ...]] = {}
 
     def http_endpoint(self, lease: BrokerLease) -> Endpoint | None:
-        """Return a broker's HTTP endpoint. It comes from the pod, because a writer of the Lease could forge an address."""
+        """Return the HTTP endpoint of the broker with this Lease, or None if it has no pod with an address.
+
+        The address is taken from the pod and not from the Lease. Otherwise, any client that may write Leases could make
+        the operator send requests to an address of its choice.
+        """
         pod = next((pod for pod in self.pods.values() if broker_id_of(pod) == lease.broker_id), None)
         if pod is None:
             return None
@@ -188,12 +218,13 @@ class PodWatcher:
     async def run(self) -> None:
         """Watch the pods until cancelled. API server errors are logged and retried."""
         backoff = Backoff(self._rng)
+        # The resource version from which to watch, or None if the pods must be listed first.
         version: str | None = None
         while True:
             try:
                 if version is None:
                     pods, version = await self._client.list("Pod", self._namespace, self._labels)
-                    self._replace(pods)
+                    self._replace_pods(pods)
                 start_version = version
                 async with contextlib.aclosing(
                     self._client.watch("Pod", self._namespace, version, self._labels)
@@ -201,6 +232,8 @@ class PodWatcher:
                     async for event in events:
                         version = event.object["metadata"]["resourceVersion"]
                         self._apply_event(event)
+                # A watch that ends without an event may be failing, so only one that has delivered events resets the
+                # delay.
                 if version != start_version:
                     backoff.reset()
             except ApiRejection as rejection:
@@ -212,11 +245,11 @@ class PodWatcher:
                 version = None
             await asyncio.sleep(backoff.next_s())
 
-    def _replace(self, pods: list[Object]) -> None:
+    def _replace_pods(self, pods: list[Object]) -> None:
         self.pods = {pod["metadata"]["name"]: pod for pod in pods}
         self.listed.set()
         for pod in pods:
-            self._report(pod)
+            self._record_pod(pod)
         self._on_change()
 
     def _apply_event(self, event: WatchEvent) -> None:
@@ -225,10 +258,11 @@ class PodWatcher:
             self.pods.pop(name, None)
         else:
             self.pods[name] = event.object
-        self._report(event.object)
+        self._record_pod(event.object)
         self._on_change()
 
-    def _report(self, pod: Object) -> None:
+    def _record_pod(self, pod: Object) -> None:
+        """Update `newest`, and call `on_ended` for each exit in the pod's status that has not been reported yet."""
         self.newest = max(self.newest, pod["metadata"].get("creationTimestamp") or "")
         broker_id = broker_id_of(pod)
         if broker_id is None:

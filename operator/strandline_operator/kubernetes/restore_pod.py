@@ -1,8 +1,15 @@
-"""Builds the objects of a Cluster that is being restored from a bucket (ADR 14). Pure.
+"""Builds the objects of a Cluster that is being restored from a bucket (ADR 14). This module does no I/O.
 
-The restore pod derives from the brokers' template, so it has their ServiceAccount, bucket credentials, scheduling and
-`spec.pod` additions. It has none of their other Secrets, and an emptyDir in place of their volume. Its labels differ, so
-that no Service, PodDisruptionBudget or watch mistakes it for a broker.
+A new Cluster with `spec.bootstrap.fromBucket` restores the data of an earlier cluster before any broker starts. In that
+phase the operator runs a single *restore pod* instead of the brokers. The pod runs `strandline tier bootstrap`, in a
+StatefulSet of its own.
+
+The pod must reach the bucket as a broker would, so its template is derived from the brokers' template:
+
+- It keeps their ServiceAccount, bucket credentials, scheduling and `spec.pod` additions, except for the sidecars.
+- It has none of their other Secrets, and has an emptyDir in place of their data volume.
+- It has other labels, so that no Service, PodDisruptionBudget or watch mistakes it for a broker.
+- If the data comes from another bucket, called the *source*, the pod also mounts that bucket's credentials and CA.
 """
 
 from __future__ import annotations
@@ -15,11 +22,12 @@ from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
 
+# The restore pod has the Cluster's name in this label, instead of in the label that brokers have.
 LABEL_RESTORES: Final = f"{GROUP}/restores"
 _SOURCE_KEYS_DIRECTORY: Final = "/etc/strandline/source-credentials"
 _SOURCE_CA_DIRECTORY: Final = "/etc/strandline/source-ca"
-_BROKER_ONLY: Final = ("ports", "startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
-_STORAGE: Final = "ephemeral-storage"
+_BROKER_ONLY_FIELDS: Final = ("ports", "startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
+_EPHEMERAL_STORAGE: Final = "ephemeral-storage"
 # The temporary files of a restore (`strandline_tiered.restore.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
 STORAGE_REQUEST: Final = "5Gi"
 
@@ -30,11 +38,16 @@ def restore_set_name(cluster: str) -> str:
 
 
 def restore_children(blueprint: Blueprint, *, with_pod: bool) -> list[Object]:
-    """Return the Cluster's objects without the brokers' StatefulSet, and with the permissions that a restore needs."""
+    """Return the objects of a Cluster during its restore. They never include the brokers' StatefulSet.
+
+    With `with_pod`, they include the restore pod's StatefulSet, and the Role has the permissions that this pod needs.
+    The caller passes False while the restore cannot start, for example because the Cluster has no bucket.
+    """
     children = [obj for obj in objects.children(blueprint) if obj["kind"] != "StatefulSet"]
     if not with_pod:
         return children
     role = next(obj for obj in children if obj["kind"] == "Role")
+    # The restore creates these objects from the bucket, and deletes those that an earlier attempt has left behind.
     resources = ["accessrules", "partitionsets", "topics"]
     role["rules"].append({"apiGroups": [GROUP], "resources": resources, "verbs": ["create", "delete"]})
     role["rules"].append({"apiGroups": [GROUP], "resources": ["topics"], "verbs": ["patch"]})
@@ -49,7 +62,8 @@ def _stateful_set(blueprint: Blueprint) -> Object:
     spec = {
         "replicas": 1,
         "serviceName": blueprint.headless_service,
-        # With OrderedReady, a pod that cannot start would block the corrected template.
+        # With OrderedReady, Kubernetes would wait for a pod that cannot start, instead of applying a corrected
+        # template.
         "podManagementPolicy": "Parallel",
         "selector": {"matchLabels": selector},
         "template": {
@@ -60,7 +74,7 @@ def _stateful_set(blueprint: Blueprint) -> Object:
     return blueprint.object("apps/v1", "StatefulSet", restore_set_name(blueprint.name), spec=spec)
 
 
-def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
+def _pod_spec(blueprint: Blueprint, broker_spec: dict[str, Any]) -> dict[str, Any]:
     """Return the spec of the restore pod, given that of a broker's pod."""
     bootstrap = BootstrapSpec.of(blueprint.cluster.spec)
     dropped_volumes = objects.broker_only_volumes(blueprint)
@@ -68,20 +82,20 @@ def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
         bootstrap.source or {}, "source", _SOURCE_KEYS_DIRECTORY, _SOURCE_CA_DIRECTORY
     )
     container = _restore_container(
-        _without_mounts(broker["containers"][0], dropped_volumes),
+        _without_mounts(broker_spec["containers"][0], dropped_volumes),
         _restore_command(blueprint.name, bootstrap, source_volumes),
         source_volumes,
     )
     init_containers = [
         _without_mounts(init_container, dropped_volumes)
-        for init_container in broker.get("initContainers", ())
+        for init_container in broker_spec.get("initContainers", ())
         if init_container["name"] != PERMISSIONS_CONTAINER
     ]
-    volumes = [volume for volume in broker["volumes"] if volume["name"] not in dropped_volumes]
+    volumes = [volume for volume in broker_spec["volumes"] if volume["name"] not in dropped_volumes]
 
     spec = {
         key: value
-        for key, value in broker.items()
+        for key, value in broker_spec.items()
         if key not in ("topologySpreadConstraints", "initContainers")
     }
     if init_containers:
@@ -112,14 +126,15 @@ def _restore_command(
 
 def _restore_container(broker: Object, command: list[str], source_volumes: dict[str, Object]) -> Object:
     """Return the broker's container, changed to run `command`. `source_volumes` is keyed by mount path."""
-    container = {key: value for key, value in broker.items() if key not in _BROKER_ONLY}
+    container = {key: value for key, value in broker.items() if key not in _BROKER_ONLY_FIELDS}
     container["command"] = command
     source_mounts = [
         {"name": volume["name"], "mountPath": path, "readOnly": True}
         for path, volume in source_volumes.items()
     ]
     container["volumeMounts"] = [*container["volumeMounts"], *source_mounts]
-    # Objects from another bucket pass through temporary files, which are too large for /tmp.
+    # Objects from another bucket pass through temporary files. Those are too large for the size limit of /tmp, so they
+    # go to the emptyDir that replaces the data volume.
     environment = [variable for variable in container["env"] if variable["name"] != "TMPDIR"]
     container["env"] = [*environment, {"name": "TMPDIR", "value": objects.VOLUME_DIRECTORY}]
     container["resources"] = _with_storage(container["resources"])
@@ -128,13 +143,21 @@ def _restore_container(broker: Object, command: list[str], source_volumes: dict[
 
 
 def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
-    """Return the brokers' resources with room for the emptyDir. Without it, the kubelet could evict the pod repeatedly."""
+    """Return the brokers' resources with at least `STORAGE_REQUEST` of ephemeral storage.
 
-    def raised(amounts: dict[str, Any]) -> dict[str, Any]:
-        return amounts | {_STORAGE: max(STORAGE_REQUEST, str(amounts.get(_STORAGE, 0)), key=parse_quantity)}
+    The emptyDir counts as ephemeral storage, and the kubelet could evict the pod repeatedly for using more than it has
+    requested. A limit is with_enough_storage too, but none is added.
+    """
+
+    def with_enough_storage(amounts: dict[str, Any]) -> dict[str, Any]:
+        return amounts | {
+            _EPHEMERAL_STORAGE: max(
+                STORAGE_REQUEST, str(amounts.get(_EPHEMERAL_STORAGE, 0)), key=parse_quantity
+            )
+        }
 
     limits = resources.get("limits") or {}
-    result = {**resources, "requests": raised(resources.get("requests") or {})}
-    if _STORAGE in limits:
-        result["limits"] = raised(limits)
+    result = {**resources, "requests": with_enough_storage(resources.get("requests") or {})}
+    if _EPHEMERAL_STORAGE in limits:
+        result["limits"] = with_enough_storage(limits)
     return result

@@ -1,10 +1,18 @@
-"""Tells what each port of a Cluster's pods is used for, and how it authenticates clients. Pure.
+"""Finds out what each port of a Cluster's pods is used for, and how it authenticates clients.
 
-A *revision* is one pod template with its broker configuration. Several revisions run during a rolling update, which
-may stall for any length of time. The StatefulSet's template counts as running, because a missing pod returns with it.
+`exposure` needs this in order to decide which clients may reach a port. The spec cannot tell, because a broker keeps
+its ports and its authentication until its pod is replaced.
 
-Everything is derived from the pods and their ConfigMaps, so a restarted operator comes to the same result. If no ConfigMap
-has a pod's configuration any more, the authentication of its listeners is unknown, and satisfies no requirement.
+A *revision* is one pod template with its broker configuration. The *wanted* revision is the one that the spec
+describes. The *running* revisions are those of the existing pods, and they differ during a rolling update, which may
+stall for any length of time. The StatefulSet's template counts as running too, because Kubernetes recreates a missing
+pod from it.
+
+For example, suppose that an edit adds SCRAM to port 9092, and that only broker 0 has restarted. The port is still open
+on the other brokers, so `Revisions.may_gain_clients` is False for it.
+
+Everything is derived from the pods and their ConfigMaps without I/O, so a restarted operator comes to the same result.
+If the ConfigMap of a pod is gone, the authentication of its listeners is unknown, and they are treated as unprotected.
 """
 
 from __future__ import annotations
@@ -27,7 +35,9 @@ from strandline_operator.kubernetes.plan import Key, Remove, is_owned, is_restor
 from strandline_operator.kubernetes.pods import broker_id_of
 from strandline_operator.kubernetes.services import HTTP_PORT_NAME
 
+# Kubernetes labels each pod of a StatefulSet with a hash of the template from which it was created.
 REVISION_LABEL: Final = "controller-revision-hash"
+# A listener's container port is named with this prefix and the listener's index in `spec.listeners`.
 _LISTENER_PORT_PREFIX: Final = "l-"
 
 
@@ -51,9 +61,11 @@ class Authentication:
     protocol: str = ""
     """Kafka's security protocol, such as SASL_SSL."""
     mechanisms: str = ""
+    """The SASL mechanisms, joined by plus signs as in the broker's settings."""
     token_issuer: str = ""
     token_audience: str = ""
     client_ca_secret: str = ""
+    """The Secret with the CA that must have signed a client's certificate."""
 
 
 OPEN: Final = Authentication()
@@ -66,12 +78,15 @@ class Port:
 
     use: Use
     listener: str = ""
-    """The listener's name."""
+    """The listener's name, or empty if the port has another use."""
     authentication: Authentication | None = OPEN
-    """None if it is unknown."""
+    """What the port requires of clients, or None if the pod's configuration is lost."""
 
     def satisfies(self, wanted: Port) -> bool:
-        """Return whether the sources that are meant for `wanted` may also reach this port."""
+        """Return whether the sources that are meant for `wanted` may also reach this port.
+
+        Both must have the same use. Unless `wanted` is open, this port must also authenticate in exactly the same way.
+        """
         return self.use is wanted.use and wanted.authentication in (OPEN, self.authentication)
 
 
@@ -81,7 +96,7 @@ class Revision:
 
     ports: Mapping[int, Port]
     pod_name: str | None = None
-    """None for a template, which stands for the pod of every name."""
+    """The name of the pod, or None for a template, from which Kubernetes can create any of the pods."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +109,10 @@ class Revisions:
     """False while Kubernetes may have created a pod of an earlier template that the operator has not seen."""
 
     def of_pod(self, pod_name: str | None) -> Revisions:
-        """Return the revisions that a pod of this name runs or may return with. None selects every pod."""
+        """Return the revisions that matter to a Service that selects only this pod: the pod's own and the template's.
+
+        None stands for a Service that selects every pod, and leaves all revisions in the result.
+        """
         if pod_name is None:
             return self
         running = tuple(revision for revision in self.running if revision.pod_name in (None, pod_name))
@@ -105,7 +123,10 @@ class Revisions:
         return [revision.ports[number] for revision in self.running if number in revision.ports]
 
     def may_gain_clients(self, number: int) -> bool:
-        """Return whether the spec has a port, and every revision that serves it authenticates it as the spec does."""
+        """Return whether it is safe to let the clients that the spec admits reach a port.
+
+        The spec must have the port, and every running revision with that port must protect it as the spec does.
+        """
         wanted = self.wanted.ports.get(number)
         if wanted is None:
             return False
@@ -121,7 +142,10 @@ class Revisions:
 
 
 def revisions_of(blueprint: Blueprint, observed: Mapping[Key, Object], pods: Collection[Object]) -> Revisions:
-    """Return the revisions of a Cluster."""
+    """Return the revisions of a Cluster.
+
+    `observed` has the Cluster's existing objects, of which the StatefulSet and the ConfigMaps are used.
+    """
     settings_by_name = {name: stored_settings(obj) for name, obj in _config_maps(blueprint, observed).items()}
     settings_by_checksum = {checksum(settings): settings for settings in settings_by_name.values()}
     template = pod_template(blueprint) if blueprint.retained is None else blueprint.retained.template
@@ -131,7 +155,8 @@ def revisions_of(blueprint: Blueprint, observed: Mapping[Key, Object], pods: Col
     def revisions_in(pod: Object, name: str | None) -> Iterator[Revision]:
         created_with = settings_by_checksum.get(config_checksum(pod))
         yield Revision(_ports(pod, created_with), name)
-        # An earlier operator has rewritten the shared ConfigMap, and a restarted container reads the new content.
+        # An earlier version of the operator may have rewritten the shared ConfigMap since the pod was created. The
+        # broker then runs with either content, depending on whether its container has restarted, so both count.
         mounted = settings_by_name.get(mounted_config(pod), created_with)
         if mounted != created_with:
             yield Revision(_ports(pod, mounted), name)
@@ -148,7 +173,11 @@ def revisions_of(blueprint: Blueprint, observed: Mapping[Key, Object], pods: Col
 def removal_of_config_maps(
     blueprint: Blueprint, wanted_name: str, observed: Mapping[Key, Object], pods: Collection[Object]
 ) -> list[Remove]:
-    """Return the steps that remove the configurations that no pod uses or may return with."""
+    """Return the steps that delete the configuration ConfigMaps that are no longer needed.
+
+    A ConfigMap is needed if it is `wanted_name`, or if a pod or the StatefulSet's template mounts it. Nothing is
+    deleted while there may be an outdated pod that the operator has not seen.
+    """
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
     if stateful_set is None or not _are_all_seen(stateful_set, pods):
         return []
@@ -183,20 +212,25 @@ def _config_maps(blueprint: Blueprint, observed: Mapping[Key, Object]) -> dict[s
 
 
 def _are_all_seen(stateful_set: Object, pods: Collection[Object]) -> bool:
-    """Return whether the StatefulSet creates pods from its current template only, and `pods` has all outdated ones."""
+    """Return whether `pods` certainly includes every pod of an earlier template.
+
+    The operator's watch can lag, so Kubernetes may have created a pod that is not in `pods` yet. The StatefulSet's
+    status tells how many outdated pods exist, and that number is compared with the outdated ones in `pods`.
+    """
     status = stateful_set.get("status") or {}
     generation = stateful_set["metadata"].get("generation", 1)
-    # The first generation has no earlier template.
+    # Until Kubernetes has observed the current generation, it may still create pods from the previous template. The
+    # first generation has no previous template.
     if status and generation > 1 and status.get("observedGeneration", 0) < generation:
         return False
-    seen = 0
+    outdated_seen = 0
     for pod in pods:
         revision = (pod["metadata"].get("labels") or {}).get(REVISION_LABEL)
         # `updatedReplicas` does not count terminating pods, so they count as outdated here too.
         if pod["metadata"].get("deletionTimestamp") or revision != status.get("updateRevision"):
-            seen += 1
+            outdated_seen += 1
     not_updated: int = status.get("replicas", 0) - status.get("updatedReplicas", 0)
-    return seen >= not_updated
+    return outdated_seen >= not_updated
 
 
 def _ports(pod: Object, settings: Mapping[str, Any] | None) -> dict[int, Port]:
@@ -207,6 +241,7 @@ def _ports(pod: Object, settings: Mapping[str, Any] | None) -> dict[int, Port]:
         for entry in container.get("ports") or ():
             if entry.get("protocol", "TCP") != "TCP":
                 continue
+            # Port names have a meaning only in the broker's container. A port of any other container is a sidecar's.
             name = entry.get("name", "") if container.get("name") == CONTAINER else ""
             if name.startswith(_LISTENER_PORT_PREFIX):
                 index = name.removeprefix(_LISTENER_PORT_PREFIX)
@@ -220,7 +255,10 @@ def _ports(pod: Object, settings: Mapping[str, Any] | None) -> dict[int, Port]:
 
 
 def _listener_names(container: Object) -> dict[str, str]:
-    """Return the names of a broker's listeners, by their index in `spec.listeners`."""
+    """Return the names of a broker's listeners, by their index in the `spec.listeners` from which its pod was built.
+
+    The names are read from the advertised listeners, which have the form `NAME://host:port` and the same order.
+    """
     for variable in container.get("env") or ():
         if variable["name"] == "STRANDLINE_ADVERTISED_LISTENERS":
             addresses = variable.get("value", "").split(",")

@@ -1,10 +1,15 @@
-"""Builds the Kubernetes objects that run a worker: the copier of a Mirror, or the writer of a Table. Pure.
+"""Builds the Kubernetes objects that run a *worker*: the process that copies a Mirror's topics, or that writes a Table.
 
-A worker connects to foreign systems, so its pod shares nothing with the brokers: no ServiceAccount, no bucket credentials
-and no `spec.pod` additions. It runs the operator's version, because the two share the resource's status.
+Each Mirror and each Table has its own worker. `worker_children` returns its ServiceAccount, Role, RoleBinding,
+NetworkPolicy and Deployment, without any I/O. The caller describes what differs between the two kinds in a `WorkerPod`.
 
-The pod belongs to a Deployment, which replaces it after the loss of its node. Each kind of worker must therefore tolerate a
-second instance. The objects lack the Cluster's label, so that no Service or watch mistakes them for a broker's.
+- A worker connects to foreign systems, so its pod shares nothing with the brokers: no ServiceAccount, no bucket
+  credentials and no `spec.pod` additions.
+- A worker runs the operator's version, because the two share the status of the worker's resource.
+- The pod belongs to a Deployment, which replaces it after the loss of its node. The old pod may still be running then,
+  so each kind of worker must tolerate a second instance.
+- The objects lack the label that a Cluster's own objects have, so that no Service or watch mistakes them for a
+  broker's.
 """
 
 from __future__ import annotations
@@ -51,7 +56,11 @@ def owner_label(worker: WorkerKind) -> str:
 
 
 def secret_names(spec: Mapping[str, Any], fields: Sequence[str]) -> dict[str, str]:
-    """Return the `secretName` of each field that has one. A field is a path such as `values.schemaRegistry`."""
+    """Return the names of the Secrets that a spec refers to, by field, as `WorkerPod.secrets` needs them.
+
+    Each of `fields` is a dotted path such as `values.schemaRegistry`. A field that is unset or has no `secretName` is
+    left out.
+    """
     names = {}
     for field in fields:
         value = spec
@@ -63,12 +72,15 @@ def secret_names(spec: Mapping[str, Any], fields: Sequence[str]) -> dict[str, st
 
 
 def volume_name(field: str) -> str:
-    """Return the name of the volume with the Secret of a field of the spec."""
+    """Return the name of the volume for a field's Secret, which is the last part of the field's path in lower case."""
     return field.rpartition(".")[2].lower()
 
 
 def open_address(cluster: Cluster, namespace: str, settings: OperatorSettings) -> str | None:
-    """Return the address of a listener inside Kubernetes that needs no client settings, if the Cluster has one."""
+    """Return the address at which a worker can reach the Cluster without credentials or TLS, or None if there is none.
+
+    The worker uses this address if its resource has no connection settings for the Cluster.
+    """
     blueprint = Blueprint(cluster, namespace, settings, cluster.replicas)
     for listener in blueprint.listeners:
         if listener.security_protocol == "PLAINTEXT" and not listener.external:
@@ -77,7 +89,11 @@ def open_address(cluster: Cluster, namespace: str, settings: OperatorSettings) -
 
 
 def is_suspended(cluster: Cluster) -> bool:
-    """Return whether the Cluster's workers must stop. A paused Cluster ignores `spec.suspended`, so its status decides."""
+    """Return whether the Cluster is suspended, so that its workers must stop.
+
+    While a Cluster is paused, a change of `spec.suspended` has no effect on its brokers. The Cluster's status then
+    tells whether they are really stopped.
+    """
     if not is_paused(cluster.meta):
         return cluster.suspended
     conditions = cluster.status.get("conditions") or ()
@@ -87,7 +103,10 @@ def is_suspended(cluster: Cluster) -> bool:
 def worker_children(
     pod: WorkerPod, owner: ObjectMeta, namespace: str, settings: OperatorSettings, *, is_stopped: bool
 ) -> list[Object]:
-    """Return the objects of the resource `owner`. The Deployment comes last, because its pod needs the others."""
+    """Return the objects that run the worker of `owner`, which is a Mirror or a Table.
+
+    The Deployment comes last, because its pod needs the other objects. With `is_stopped`, it has no pod.
+    """
     worker = pod.worker
     name = worker.child_name(owner.name)
     selector = {"app.kubernetes.io/component": worker.component, owner_label(worker): owner.name}
@@ -128,13 +147,15 @@ def worker_children(
         ),
     ]
     if settings.network_policy:
-        # A worker accepts no connections. Its egress stays open, because only its Secrets name its peers.
+        # A policy without ingress rules denies all incoming connections. Outgoing ones are not restricted, because the
+        # addresses that a worker connects to are in its Secrets.
         policy = {"podSelector": {"matchLabels": selector}, "policyTypes": ["Ingress"]}
         children.append(child("networking.k8s.io/v1", "NetworkPolicy", spec=policy))
     deployment = {
         "replicas": 0 if is_stopped else 1,
         "revisionHistoryLimit": 1,
-        # Recreate would wait for a pod on a lost node.
+        # This stops the old pod before it starts the new one. The strategy Recreate would also wait until the old pod
+        # is gone, which a pod on a lost node can delay indefinitely.
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
         "selector": {"matchLabels": selector},
         "template": {

@@ -1,5 +1,9 @@
 """The envelope around every small object in a bucket, and helpers for JSON bodies.
 
+An object may be read years after it was written, by another release, and after damage in storage. The other modules of
+this package therefore wrap their objects in the same envelope. `seal` and `unseal` add and check it for any body, and
+`encode` and `decode` do the same for a JSON body.
+
 A checksummed header precedes the body, so that a corrupt object or a newer format is detected before any field is read.
 All integers are big-endian.
 
@@ -13,7 +17,12 @@ All integers are big-endian.
 | 16 | | body |
 
 JSON bodies have sorted keys and no whitespace, so equal content yields equal bytes. `Fields` reads them and rejects
-missing, unknown and mistyped fields.
+missing, unknown and mistyped fields:
+
+    fields = decode(b"SLIN", 1, data)
+    location = fields.text("location")
+    ...
+    fields.end()  # Raises FormatError if the object has a field that was not read.
 """
 
 from __future__ import annotations
@@ -26,10 +35,12 @@ from uuid import UUID
 import orjson
 from crc32c import crc32c
 
+# The header up to the checksum: magic, version, reserved and length.
 _HEAD = struct.Struct(">4sHHI")
 _CHECKSUM = struct.Struct(">I")
 HEADER_SIZE = _HEAD.size + _CHECKSUM.size
 
+# The highest version that fits into the header, and the highest integer that a JSON field may have.
 _MAX_VERSION = 0xFFFF
 _MAX_INT = (1 << 63) - 1
 
@@ -43,12 +54,12 @@ class UnsupportedVersion(FormatError):  # noqa: N818 - names what was found
 
 
 def seal(magic: bytes, version: int, body: bytes) -> bytes:
-    """Return an object with this body."""
+    """Return the bytes to store: a header with this magic and version, followed by `body`."""
     return header_of(magic, version, (body,)) + body
 
 
 def header_of(magic: bytes, version: int, parts: Sequence[bytes]) -> bytes:
-    """Return the header for a body that consists of several parts."""
+    """Return the header for the concatenation of `parts`, so that a large body need not be joined in memory."""
     head = _HEAD.pack(magic, version, 0, sum(map(len, parts)))
     checksum = crc32c(head)
     for part in parts:
@@ -57,33 +68,38 @@ def header_of(magic: bytes, version: int, parts: Sequence[bytes]) -> bytes:
 
 
 def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
-    """Return the body of an object of this version.
+    """Check an object's header and checksum, and return its body.
 
-    Raises UnsupportedVersion for a newer version, and FormatError for a truncated or corrupt object.
+    `version` is the newest version that the caller can read. Older versions are accepted too, and `version_of` tells
+    them apart. Raises UnsupportedVersion for a newer version, and FormatError for an object that is truncated, corrupt
+    or of another format.
     """
     if len(data) < HEADER_SIZE:
-        raise FormatError(f"{len(data)} bytes are too few for {_text(magic)}")
+        raise FormatError(f"{len(data)} bytes are too few for {_format_name(magic)}")
     found_magic, found_version, reserved, length = _HEAD.unpack_from(data)
     if found_magic != magic:
-        raise FormatError(f"begins with {bytes(found_magic)!r} where {_text(magic)} should be")
+        raise FormatError(f"begins with {bytes(found_magic)!r} where {_format_name(magic)} should be")
     view = memoryview(data)
     (checksum,) = _CHECKSUM.unpack_from(data, _HEAD.size)
     body = view[HEADER_SIZE:]
     if length != len(body) or reserved != 0 or found_version == 0:
-        raise FormatError(f"{_text(magic)} of version {found_version}: {len(body)} bytes, {length} announced")
+        raise FormatError(
+            f"{_format_name(magic)} of version {found_version}: {len(body)} bytes, {length} announced"
+        )
     if checksum != crc32c(body, crc32c(view[: _HEAD.size])):
-        raise FormatError(f"{_text(magic)}: wrong checksum")
+        raise FormatError(f"{_format_name(magic)}: wrong checksum")
     # The checksum comes first, so that a damaged version is not mistaken for a newer release's object.
     if found_version > version:
         raise UnsupportedVersion(
-            f"{_text(magic)} of version {found_version}: this release reads up to {version}; upgrade first"
+            f"{_format_name(magic)} of version {found_version}: this release reads up to {version}; upgrade first"
         )
     return body
 
 
 def check_envelope(data: bytes) -> None:
     """Raise FormatError unless an object of any kind and version matches its checksum."""
-    # Expect the object's own magic. Non-ASCII bytes are replaced, so that such a magic is reported as wrong.
+    # Any format is acceptable, so the object's own first bytes serve as the expected magic. A valid magic is ASCII.
+    # Other bytes are replaced by question marks, which makes `unseal` report a wrong magic.
     magic = data[:4].decode("ascii", "replace").encode("ascii", "replace")
     unseal(magic, _MAX_VERSION, data)
 
@@ -94,7 +110,7 @@ def version_of(data: bytes) -> int:
     return version
 
 
-def _text(magic: bytes) -> str:
+def _format_name(magic: bytes) -> str:
     return magic.decode("ascii")
 
 
@@ -104,17 +120,25 @@ def encode(magic: bytes, version: int, body: Mapping[str, Any]) -> bytes:
 
 
 def decode(magic: bytes, version: int, data: bytes) -> Fields:
-    """Return the fields of an object. Raises FormatError or its subclass UnsupportedVersion."""
+    """Check an object as `unseal` does, and return the fields of its JSON body.
+
+    Raises FormatError or its subclass UnsupportedVersion.
+    """
     body = unseal(magic, version, data)
     try:
         fields = orjson.loads(body)
     except orjson.JSONDecodeError as error:
-        raise FormatError(f"{_text(magic)}: {error}") from error
-    return Fields(fields, _text(magic))
+        raise FormatError(f"{_format_name(magic)}: {error}") from error
+    return Fields(fields, _format_name(magic))
 
 
 class Fields:
-    """Consumes the fields of a JSON object one by one. A missing or mistyped field raises FormatError."""
+    """Reads the fields of a JSON object, and checks the type of each.
+
+    Each method *consumes* its field, so a field can be read only once, and `end` can detect those that were never read.
+    A missing or mistyped field raises FormatError. `where` is the object's path for error messages, such as
+    `SLCR.flush`.
+    """
 
     def __init__(self, fields: object, where: str) -> None:
         if not isinstance(fields, dict):
@@ -176,14 +200,15 @@ class Fields:
 
 
 def number(value: object, where: str, *, least: int = 0) -> int:
-    """Return `value` if it is an integer of at least `least`. Raises FormatError."""
+    """Return `value` if it is a 64-bit integer of at least `least`. Raises FormatError, which names `where`."""
+    # In Python, true and false are integers too, so they need their own check.
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= _MAX_INT:
         raise FormatError(f"{where}: {value!r} is not an integer of at least {least}")
     return value
 
 
 def uuid(value: object, where: str) -> UUID:
-    """Parse a UUID in canonical form. Raises FormatError."""
+    """Parse a UUID that is written in lower case with hyphens. Raises FormatError, also for any other spelling."""
     try:
         parsed = UUID(value) if isinstance(value, str) else None
     except ValueError:

@@ -1,7 +1,13 @@
-"""A digest of the flushed data, which covers the end offset of every partition and all group offsets (design 7.6).
+"""A digest that tells a restore whether the bucket still has exactly the data of the last flush.
 
-The digest is a sum of hashes. Each broker therefore digests only the partitions that it leads, and the result does not
-depend on the leaders. A restore computes the same digest from the bucket to see whether anything was uploaded later.
+A *flush* uploads everything that a cluster has committed (design 7.6). If nothing was written meanwhile, the bucket is
+a consistent image of the cluster, but only until the next upload. The flush therefore stores a digest of what it has
+uploaded. A restore computes the digest again from the bucket, and a difference shows that the data has changed since.
+
+The digest covers the end offset of every partition and the committed offsets of every group, but not the records
+themselves. Each partition, and each group's offsets in one topic, is hashed separately, and the hashes are added up. A
+sum does not depend on the order or the grouping of its terms. Each broker can thus add up the partitions that it leads,
+and the total is the same whichever broker leads which partition.
 """
 
 from __future__ import annotations
@@ -16,36 +22,44 @@ DIGEST_BYTES = 16
 
 
 def combine(digests: Iterable[int]) -> int:
-    """Return the digest of the union of disjoint parts."""
+    """Return the digest of several parts together, given the digest of each. No part may be included twice."""
     return sum(digests) % (1 << 8 * DIGEST_BYTES)
 
 
 def partition_digest(topic_id: UUID, partition: int, end_offset: int) -> int:
-    """Return the digest of a partition whose next upload begins at `end_offset`. An empty partition contributes nothing."""
+    """Return the digest of a partition whose records in the bucket end at `end_offset`.
+
+    A partition that has never had a record gets 0, so it does not change the sum.
+    """
     return _hash(b"P%s%d:%d" % (topic_id.bytes, partition, end_offset)) if end_offset else 0
 
 
 def offsets_digest(group: str, encoded_topic: bytes) -> int:
     """Return the digest of a group's offsets in one topic, given the result of `encode_topic`."""
     name = group.encode(errors="surrogatepass")
+    # The letter G keeps this input distinct from that of a partition, and the length marks where the group's name ends.
     return _hash(b"G%d:%s%s" % (len(name), name, encoded_topic))
 
 
 def contents_digest(ends: Iterable[tuple[UUID, int, int]], snapshots: Iterable[OffsetsSnapshot]) -> str:
-    """Return a cluster's digest. `ends` has the arguments of `partition_digest` for each partition that is uploaded."""
+    """Return the digest of a whole cluster in its stored form, computed from what the bucket has.
+
+    `ends` has the topic id, the partition number and the end offset of each uploaded partition. `snapshots` has the
+    groups' committed offsets.
+    """
     digests = [partition_digest(*end) for end in ends]
     for snapshot in snapshots:
         for group, offsets in snapshot.groups.items():
             topics: dict[str, dict[int, CommittedOffset]] = {}
-            for where, committed in offsets.items():
-                topics.setdefault(where.topic, {})[where.partition] = committed
+            for topic_partition, committed in offsets.items():
+                topics.setdefault(topic_partition.topic, {})[topic_partition.partition] = committed
             for topic, by_partition in topics.items():
                 digests.append(offsets_digest(group, encode_topic(topic, by_partition)))
     return format_digest(combine(digests))
 
 
 def format_digest(digest: int) -> str:
-    """Return a digest as it is stored."""
+    """Return a digest as it is stored: in hexadecimal, with leading zeros."""
     return f"{digest:0{2 * DIGEST_BYTES}x}"
 
 

@@ -1,12 +1,19 @@
-"""Inventories, in which brokers name the objects that the bucket must contain (design 7.10, docs/formats.md).
+"""Inventories, in which brokers list the objects that the bucket must contain, so that a lost object can be detected.
 
-Cluster records, points, topic manifests, manifests and snapshots each form a *series*: a folder of which readers use only
-the highest object. Nothing references that object, so a listing alone cannot show that it has vanished. An inventory has
-one key for each series, and claims that the bucket has this object or a higher one.
+Objects in the bucket are never overwritten. To update a partition's manifest, for example, a broker stores a new object
+with a higher key in the same folder, and readers use only the highest one. Such a folder is called a *series*. Cluster
+records, restore points, topic manifests, partition manifests and offset snapshots are all stored this way.
 
-A broker names only objects that are already stored, and an object is deleted only after a higher one or the topic's final
-tombstone is stored. A claim therefore stays true, however old its inventory is. Each broker writes its own inventory
-without coordination, and a reader combines the newest inventories of all brokers.
+No other object refers to the highest object of a series. If that object vanished, a reader would use an older one, or
+conclude that the partition is empty, and would not notice the loss. An inventory closes this gap. It has one key for
+each series, and claims that the bucket has this object or a higher one.
+
+That claim stays true however old the inventory is, for two reasons. A broker lists only objects that are already
+stored. And an object is deleted only after a higher one is stored, or after the final tombstone that marks its topic as
+deleted. Brokers therefore need no coordination. Each writes its own inventory, and a reader combines the newest
+inventories of all brokers.
+
+See design 7.10, and docs/formats.md for the stored fields.
 """
 
 from __future__ import annotations
@@ -30,6 +37,7 @@ from strandline_tiered.stores.object_store import ObjectStore, put_verified
 
 MAGIC = b"SLIN"
 VERSION = 1
+# The size of the content digest in an inventory's key (see `write_inventory`).
 _DIGEST_BYTES = 8
 
 
@@ -40,9 +48,12 @@ class Inventory:
     keys: frozenset[str] = frozenset()
     """The highest key of each series that the broker has stored or loaded."""
     tombstones: frozenset[str] = frozenset()
-    """Those of `keys` that are the topic manifests of deleted topics."""
+    """Those of `keys` that are the topic manifests of deleted topics. Such a topic may be missing as a whole."""
     location: str = ""
-    """The URL of the bucket to which the broker wrote. It differs in a copy of that bucket, and is empty if unknown."""
+    """The URL of the bucket to which the broker wrote, or empty if it is unknown.
+
+    If it differs from the URL of the bucket in which a reader finds the inventory, that bucket is a copy.
+    """
     written_at_ms: int = 0
 
 
@@ -57,7 +68,7 @@ def highest_keys(keys: Iterable[str]) -> dict[str, str]:
 
 
 def encode_inventory(cluster_id: UUID, inventory: Inventory) -> bytes:
-    """Return the object's bytes."""
+    """Return the bytes to store. The keys are stored without the cluster's prefix, which `decode_inventory` adds again."""
     root = root_prefix(cluster_id)
     body = {
         "keys": sorted(key.removeprefix(root) for key in inventory.keys),
@@ -88,7 +99,11 @@ def decode_inventory(cluster_id: UUID, data: bytes) -> Inventory:
 async def list_inventories(
     store: ObjectStore, cluster_id: UUID, broker_id: int | None = None
 ) -> list[InventoryName]:
-    """Return the inventories of one broker or all, in ascending order. Raises Rejected, Unavailable."""
+    """Return the names of the stored inventories of one broker, or of all brokers if `broker_id` is None.
+
+    The names are sorted by broker and then by sequence, so each broker's newest comes last. Raises Rejected,
+    Unavailable.
+    """
     prefix = inventories_prefix(cluster_id, broker_id)
     names = [parse_inventory_key(info.key) async for info in store.list(prefix)]
     return sorted(name for name in names if name is not None)
@@ -102,9 +117,10 @@ async def read_inventory(store: ObjectStore, cluster_id: UUID, name: InventoryNa
 async def write_inventory(
     store: ObjectStore, cluster_id: UUID, broker_id: int, sequence: int, inventory: Inventory
 ) -> InventoryName:
-    """Store an inventory. Raises Rejected, Unavailable.
+    """Store a broker's inventory under this sequence number, and return its name. Raises Rejected, Unavailable.
 
-    The name includes a digest of the content, so a delayed write with the same sequence replaces nothing (invariant 4).
+    An earlier request with the same sequence number may still be on its way to the bucket. The name therefore includes
+    a digest of the content, so that neither write can replace the other with different content.
     """
     data = encode_inventory(cluster_id, inventory)
     name = InventoryName(broker_id, sequence, hashlib.blake2b(data, digest_size=_DIGEST_BYTES).hexdigest())

@@ -26,8 +26,8 @@ from strandline_operator.kopf_app.issuer import issue_certificates
 from strandline_operator.kubernetes.addresses import hosts_to_certify
 from strandline_operator.kubernetes.authority import (
     Authority,
-    _builder,
     _encode_key,
+    _unsigned_certificate,
     alternative_name,
     create_authority,
 )
@@ -242,7 +242,9 @@ def test_an_overwritten_ca_signs_only_after_the_advised_command_or_the_expiry(ha
 def test_a_ca_that_is_renewed_with_its_key_signs_at_once(site):
     ca = Authority.load({name: site.file(name, CA) for name in ("tls.crt", "tls.key")}, START)
     name = ca.chain[0].subject
-    builder = _builder(ca.key, START, 5000 * DAY, is_ca=True).subject_name(name).issuer_name(name)
+    builder = (
+        _unsigned_certificate(ca.key, START, 5000 * DAY, is_ca=True).subject_name(name).issuer_name(name)
+    )
     renewed = builder.sign(ca.key, SHA256()).public_bytes(Encoding.PEM)
     site.api.objects[CA]["data"] |= encoded({"tls.crt": renewed, "ca.crt": renewed})
     site.reconcile()
