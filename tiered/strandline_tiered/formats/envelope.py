@@ -137,7 +137,7 @@ class Fields:
 
     Each method *consumes* its field, so a field can be read only once, and `end` can detect those that were never read.
     A missing or mistyped field raises FormatError. `where` is the object's path for error messages, such as
-    `SLCR.flush`.
+    "SLCR.flush".
     """
 
     def __init__(self, fields: object, where: str) -> None:
