@@ -1,9 +1,17 @@
-"""`strandline produce`: writes each line of a file, pipe or terminal as a record, or a whole file as one.
+"""`strandline produce`: writes each line of a file, pipe or terminal as a record, or a whole file as one record.
 
-`produce_input` and `produce_json` turn the input into records, and `produce_outcomes` tracks which of them are written.
+If the command fails halfway, the user must know which lines are in the topic, in order to resume without gaps or
+duplicates. The input therefore passes through three steps that keep track of each record's line:
 
-The command enforces the delivery timeout itself, and then stops. After a timeout of its own, librdkafka would send the
-later records again with a new producer epoch, so that the broker could not recognize them as duplicates.
+1. A *splitter* from `produce_input` cuts a stream into numbered lines.
+2. A *parser* from `produce_input` or `produce_json` turns the bytes of a line into a `Record`.
+3. `_Writer` hands the record to librdkafka's producer, which queues it and later returns a *delivery report*.
+   `produce_outcomes` collects these reports. The writer stops at the first failure, and prints what became of each
+   line.
+
+The command turns off librdkafka's delivery timeout and enforces the timeout itself. After its own timeout, librdkafka
+would send the later records again with a new producer epoch, and the broker could not recognize them as duplicates.
+This command stops instead.
 """
 
 from __future__ import annotations
@@ -55,19 +63,25 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
     from confluent_kafka.admin import AdminClient
 
-# Size of the producer's queue. It must fit the largest record.
+# The size of the producer's queue in KiB. It is twice the largest record, so that such a record always fits.
 _QUEUE_KIB = 2 * MAX_RECORD_BYTES >> 10
 _STDIN = "-"
 # With this number, librdkafka's partitioner chooses the partition.
 _ANY_PARTITION = -1
-# Number of metadata requests to wait for an auto-created topic.
+# The number of metadata requests after which a topic that is still unknown counts as missing. A broker can report an
+# unknown topic for a moment while it creates the topic automatically.
 _TOPIC_POLLS = 10
+# The pause between attempts to create a topic while too few brokers are running.
 _BROKER_POLL_S = 0.5
+# How long a pipe may stay empty before the command creates a missing topic without waiting for the first record.
 _FIRST_INPUT_WAIT_S = 0.5
+# How long a record may wait for its acknowledgement, unless the user sets one of `_TIMEOUT_SETTINGS`.
 _DELIVERY_TIMEOUT_MS = 30_000
+# librdkafka's two names for the delivery timeout.
 _TIMEOUT_SETTINGS = ("delivery.timeout.ms", "message.timeout.ms")
+# How often the delivery timeout is checked. No poll for delivery reports blocks for longer.
 _TIMEOUT_CHECK_S = 0.1
-_OTHER_PARTITIONER = (
+_PARTITIONER_WARNING = (
     "keys are partitioned by librdkafka's CRC-32, so they reach other partitions than the same keys from Java clients, rpk "
     "or kafka-python; to match those, add -X partitioner=murmur2_random, or keep this with -X partitioner=consistent_random"
 )
@@ -147,35 +161,42 @@ def produce(
         )
     _check_encoding(encoding)
     if key == "" and _is_rpk():
-        key = None  # rpk sends no key.
+        key = None  # The command was spelled as in rpk, where an empty key means no key.
     common_headers = [_parse_header(text) for text in headers]
-    read: Callable[[bytes], Record]
+    parse: Callable[[bytes], Record]
     if as_json:
-        read = functools.partial(parse_json, common=common_headers, encoder=encoder)
+        parse = functools.partial(parse_json, common=common_headers, encoder=encoder)
     else:
-        read = encoding_reader(line_reader(key, key_separator, common_headers), encoder)
+        parse = encoding_reader(line_reader(key, key_separator, common_headers), encoder)
     for name in names:
         if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
             raise click.ClickException(f"{name}: there is no such file")
     split: Splitter = read_whole if whole_file else functools.partial(read_lines, encoding=encoding)
-    _Writer(target, topic, partition).run(names or [_STDIN], split, read)
+    _Writer(target, topic, partition).run(names or [_STDIN], split, parse)
 
 
 def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -> Producer:
-    """Return a producer. If `description` is None, its first request may create the topic. Raises ClickException."""
+    """Return a producer, after checking that the topic exists and that the user may write to it.
+
+    `description` is the result of `_describe`, so None means that the topic does not exist yet. The producer's first
+    metadata request then makes the broker create the topic, if the cluster allows that. Raises ClickException.
+    """
     settings = {
         "enable.idempotence": _allows_idempotence(target.settings),
-        "delivery.timeout.ms": 0,
+        "delivery.timeout.ms": 0,  # No limit, because `_Writer` enforces the timeout.
         "message.max.bytes": MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
+    # The user's settings would override the ones above, so the user's timeout is kept away from librdkafka.
     if any(name in target.settings for name in _TIMEOUT_SETTINGS):
-        others = {name: value for name, value in target.settings.items() if name not in _TIMEOUT_SETTINGS}
-        target = replace(target, settings=others)
+        other_settings = {
+            name: value for name, value in target.settings.items() if name not in _TIMEOUT_SETTINGS
+        }
+        target = replace(target, settings=other_settings)
     producer = target.producer(topic, settings)
     _check_topic(producer, topic)
     if description is None:
-        _note_creation(admin, topic)
+        _print_creation_notice(admin, topic)
     _check_permission(topic, description or _describe(admin, topic))
     return producer
 
@@ -193,6 +214,7 @@ def _delivery_timeout_s(settings: Mapping[str, str]) -> float:
 
 
 def _is_idle_pipe(stream: BinaryIO) -> bool:
+    """Wait briefly for input, and return whether the stream is a pipe that has delivered nothing so far."""
     if stream.isatty() or stream.seekable():
         return False
     readable, _, _ = select.select([stream], [], [], _FIRST_INPUT_WAIT_S)
@@ -200,6 +222,11 @@ def _is_idle_pipe(stream: BinaryIO) -> bool:
 
 
 def _parse_header(text: str) -> tuple[str, str | bytes | None]:
+    """Parse a --header such as "source=web" or "source:web" into a name and a value. Raises UsageError.
+
+    The command can also be spelled as in kcat (`-P`) or rpk (`topic produce`). It then splits the text as that tool
+    would.
+    """
     if is_spelled("-P") and "=" not in text and text:
         return text, None  # kcat splits only at `=`, and sends a header without a value.
     if _is_rpk():
@@ -214,6 +241,7 @@ def _parse_header(text: str) -> tuple[str, str | bytes | None]:
 
 
 def _is_rpk() -> bool:
+    """Return whether the user typed rpk's spelling of this command, `topic produce`."""
     return is_spelled("topic", "produce")
 
 
@@ -228,12 +256,17 @@ def _check_encoding(encoding: str | None) -> None:
 
 
 def _allows_idempotence(settings: Mapping[str, str]) -> bool:
-    """Return whether idempotence can be the default. As in Java, settings that conflict with it turn it off."""
+    """Return whether the producer can be idempotent by default.
+
+    Idempotence requires acks=all and retries. If the user has chosen otherwise, it is turned off, as in the Java
+    client.
+    """
     acks = settings.get("acks", settings.get("request.required.acks", "all"))
     return acks.lower() in ("all", "-1") and settings.get("retries") != "0"
 
 
 def _explain_extra_argument(topic: str, word: str) -> str:
+    """Return advice for an argument after the topic, which the user probably meant as a file or as a record."""
     if Path(word).is_file():
         return f"to send a file's lines: strandline produce {topic} -f {shlex.quote(word)}; add --whole-file for one record"
     return f"records come from standard input: echo {shlex.quote(word)} | strandline produce {topic}"
@@ -254,7 +287,8 @@ def _describe(admin: AdminClient, topic: str) -> Any:
         raise type(error)(f"topic {topic}: {error.message}") from None
 
 
-def _note_creation(admin: AdminClient, topic: str) -> None:
+def _print_creation_notice(admin: AdminClient, topic: str) -> None:
+    """Tell the user that the topic was created, and name a similar topic in case the name was a typing error."""
     from strandline_cluster.validation.schema import did_you_mean
 
     others = admin.list_topics(timeout=TIMEOUT_S).topics.keys() - {topic}
@@ -262,7 +296,11 @@ def _note_creation(admin: AdminClient, topic: str) -> None:
 
 
 def _check_permission(topic: str, description: Any) -> None:
-    """Raise ClickException without Write. An idempotent producer would fail fatally and blame the cluster resource."""
+    """Raise ClickException if the topic's description shows that the user lacks the permission Write.
+
+    Without this check, an idempotent producer would fail with a fatal error about the cluster resource, which points
+    the user to the wrong ACL. If the broker reports no permissions at all, the check passes.
+    """
     allowed = description.authorized_operations if description else None
     if allowed and "WRITE" not in {operation.name for operation in allowed}:
         raise click.ClickException(f"topic {topic}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
@@ -283,7 +321,11 @@ def _check_topic(producer: Producer, topic: str) -> None:
 
 
 def _request_topic(producer: Producer, topic: str) -> KafkaError | None:
-    """Return the topic's error in Metadata. Wait for brokers that a new topic needs. Raises ClickException."""
+    """Request the topic's metadata, and return its error or None. The request can create the topic.
+
+    A broker cannot create a topic while fewer brokers run than the default replication factor, for example while the
+    cluster starts. This function retries in that case, and raises ClickException after about `TIMEOUT_S`.
+    """
     from confluent_kafka import KafkaError
 
     for attempt in range(round(TIMEOUT_S / _BROKER_POLL_S)):
@@ -300,55 +342,69 @@ def _request_topic(producer: Producer, topic: str) -> KafkaError | None:
 
 
 class _Writer:
-    """Sends records in order and tracks their delivery."""
+    """Sends the records of one command in order, and reports what became of them.
+
+    The producer is created at once if the topic exists. Otherwise it is created as late as possible, because creating
+    it also creates the topic, and input that is rejected should leave no empty topic behind.
+
+    Everything runs in one thread. librdkafka calls `_on_delivery_report` only while the producer is polled or flushed,
+    so `self._outcomes.failures` can grow during any such call.
+    """
 
     def __init__(self, target: Target, topic: str, partition: int | None) -> None:
         from confluent_kafka import KafkaException
 
         self._kafka_exception = KafkaException
+        """The exception class, kept here because this module imports confluent_kafka only on demand."""
         self._target = target
         self._admin = target.admin()
-        self._connected: Producer | None = None
+        self._producer: Producer | None = None
         """The producer, once `run` or `_ensure_producer` has created it."""
         self._expiry = TopicExpiry(self._admin, topic)
         self._expired_count = 0
+        """The number of records whose timestamp is already older than the topic's retention."""
         self._progress = ProgressLine()
         self._topic = topic
         self._partition = _ANY_PARTITION if partition is None else partition
         self._warn_about_keys = partition is None and "partitioner" not in target.settings
+        """This flag and the next one are True while their warning applies and has not been considered yet."""
         self._warn_about_partition_field = partition is None
         self._outcomes = Outcomes()
         self._timeout_s = _delivery_timeout_s(target.settings)
         self._next_timeout_check_at = 0.0
 
     def _ensure_producer(self) -> Producer:
-        """Return the producer. A new topic is created only now, so that rejected input leaves no empty topic."""
-        if self._connected is None:
-            self._connected = _connect(self._target, self._admin, self._topic, None)
-        return self._connected
+        """Return the producer. If there is none yet, the topic was missing, and this call creates both."""
+        if self._producer is None:
+            self._producer = _connect(self._target, self._admin, self._topic, None)
+        return self._producer
 
-    def run(self, names: Sequence[str], split: Splitter, read: Callable[[bytes], Record]) -> None:
-        """Send the lines of all files. Raises ClickException at the first record that cannot be parsed or written."""
+    def run(self, names: Sequence[str], split: Splitter, parse: Callable[[bytes], Record]) -> None:
+        """Send the records of all files, wait for their delivery reports, and print how many were written.
+
+        `names` are file names, where "-" is standard input. Sending stops at the first record that cannot be parsed or
+        written. The records that were sent before it are still awaited, and then a ClickException describes the result.
+        """
         description = _describe(self._admin, self._topic)
         if description:
-            self._connected = _connect(self._target, self._admin, self._topic, description)
+            self._producer = _connect(self._target, self._admin, self._topic, description)
         else:
             self._target.warn_about_deleted([self._topic])
-        problem = ""
+        input_problem = ""
         try:
             for name in names:
                 if not self._outcomes.failures:
-                    self._send_file(name, split, read)
+                    self._send_file(name, split, parse)
             self._ensure_producer()  # Empty input also creates the topic.
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
             if list(names) != [_STDIN]:
                 last_line = self._outcomes.last_line
-                problem = "stopped" if last_line is None else f"stopped after {last_line}"
+                input_problem = "stopped" if last_line is None else f"stopped after {last_line}"
         except InputError as error:
-            problem = str(error)
+            input_problem = str(error)
         except OSError as error:
-            problem = f"{error.filename or 'the input'} cannot be read: {error.strerror}"
+            input_problem = f"{error.filename or 'the input'} cannot be read: {error.strerror}"
         try:
             self._wait_for_outcomes()
         except KeyboardInterrupt:
@@ -356,10 +412,13 @@ class _Writer:
         self._progress.clear()
         if self._expired_count > 1:
             warn(f"{self._expired_count:,} records of the input have already expired")
-        self._report(problem)
+        self._report(input_problem)
 
     def _report(self, input_problem: str) -> None:
-        """Print the number of written records. Raises ClickException unless that is all of the input."""
+        """Print the number of written records, or raise ClickException if a part of the input was not written.
+
+        `input_problem` says why the input was not read to its end, and is empty if it was.
+        """
         outcomes = self._outcomes
         written = outcomes.written_count
         count = f"{written} record{'' if written == 1 else 's'} written to {self._topic}"
@@ -368,13 +427,16 @@ class _Writer:
             if input_problem:
                 lines.append(input_problem)
             lines.extend(outcomes.details())
-            # This is never a NoResponseError, whose advice to try again would store the written records twice.
+            # Even after a timeout, this must not be a NoResponseError. That error advises the user to try again, which
+            # would store the written records twice.
             raise click.ClickException("\n  ".join(lines))
         if input_problem:
             raise click.ClickException(f"{input_problem} ({count})")
         click.echo(count)
 
-    def _send_file(self, name: str, split: Splitter, read: Callable[[bytes], Record]) -> None:
+    def _send_file(self, name: str, split: Splitter, parse: Callable[[bytes], Record]) -> None:
+        """Send the records of one file until a delivery fails. Raises InputError with the location of an invalid line."""
+
         def location(line_number: int) -> Line:
             return Line(None if name == _STDIN else name, None if split is read_whole else line_number)
 
@@ -383,12 +445,14 @@ class _Writer:
             click.echo(f"enter {wanted}; press Ctrl-D to finish", err=True)
             self._progress = ProgressLine(is_wanted=False)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
-            if self._connected is None and _is_idle_pipe(stream):
-                self._ensure_producer()  # A script may wait for the topic, or for an error, before it sends any input.
+            if self._producer is None and _is_idle_pipe(stream):
+                # A script may wait for the topic, or for an error, before it sends any input. Waiting for the first
+                # record would then block both sides.
+                self._ensure_producer()
             number = 0
             try:
                 for number, line in split(stream):
-                    self._send(read(line), location(number))
+                    self._send(parse(line), location(number))
                     if self._outcomes.failures:
                         return
             except (InputError, SchemaError) as error:
@@ -397,10 +461,11 @@ class _Writer:
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
     def _send(self, record: Record, location: Line) -> None:
+        """Put a record into the producer's queue, waiting for room if necessary. After a failure, send nothing."""
         producer, outcomes = self._ensure_producer(), self._outcomes
         self._warn_about_placement(record)
         if record.timestamp and self._expiry.has_expired(record.timestamp):
-            self._note_expired(location)
+            self._count_expired_record(location)
         # This reveals the failures that have happened while the command waited for input.
         self._poll(producer, 0)
         if outcomes.failures:
@@ -415,7 +480,7 @@ class _Writer:
                     headers=record.headers,
                     partition=self._partition,
                     timestamp=record.timestamp,
-                    on_delivery=functools.partial(self._delivered, number),
+                    on_delivery=functools.partial(self._on_delivery_report, number),
                 )
             except BufferError:
                 # The queue is full. Wait for deliveries to make room, and try again.
@@ -424,14 +489,18 @@ class _Writer:
                 self._fail(number, Outcome.NOT_WRITTEN, error.args[0])
             else:
                 return
+        # A failure has ended the loop before this record was queued. If the failure was its own, it keeps that reason.
         outcomes.fail(number, Outcome.NOT_WRITTEN, "an earlier record has failed")
 
     def _wait_for_outcomes(self) -> None:
-        while self._connected is not None and self._outcomes.has_pending:
-            self._poll(self._connected, _TIMEOUT_CHECK_S, flush=True)
+        while self._producer is not None and self._outcomes.has_pending:
+            self._poll(self._producer, _TIMEOUT_CHECK_S, flush=True)
 
     def _poll(self, producer: Producer, wait_s: float, *, flush: bool = False) -> None:
-        """Collect delivery reports, and give up if a record has waited for too long."""
+        """Collect delivery reports for up to `wait_s`, and give up on all pending records if the oldest has timed out.
+
+        `flush` is for the end of the input. It makes the producer send its queue without waiting for further records.
+        """
         self._show_progress()
         try:
             if not flush:
@@ -447,20 +516,25 @@ class _Writer:
             return
         self._next_timeout_check_at = now + _TIMEOUT_CHECK_S
         if self._outcomes.longest_wait_s(now) > self._timeout_s:
-            step = self._target.unreachable() or "; check the brokers with: strandline status"
-            self._abandon(f"no acknowledgement within {self._timeout_s:g} s{step}")
+            next_step = self._target.unreachable() or "; check the brokers with: strandline status"
+            self._abandon(f"no acknowledgement within {self._timeout_s:g} s{next_step}")
 
     def _abandon(self, reason: str) -> None:
-        """Stop sending. A record in the queue may be waiting for a retry, so its outcome is unknown too."""
+        """Stop waiting for the pending records, and drop those that are still in the producer's queue.
+
+        All of them get the outcome unknown. Even a queued record may have reached the broker, and be waiting for a
+        retry.
+        """
         self._outcomes.abandon(reason)
-        if self._connected is not None:
-            self._connected.purge(blocking=False)
+        if self._producer is not None:
+            self._producer.purge(blocking=False)
 
     def _show_progress(self) -> None:
         if self._progress.is_due():
             self._progress.show(f"{plural(self._outcomes.written_count, 'record')} written")
 
-    def _note_expired(self, location: Line) -> None:
+    def _count_expired_record(self, location: Line) -> None:
+        """Count a record that retention may delete at once, and warn if it is the first. It is still sent."""
         self._expired_count += 1
         if self._expired_count == 1:
             warn(
@@ -474,7 +548,7 @@ class _Writer:
         if self._warn_about_keys and record.key is not None:
             self._warn_about_keys = False
             if not self._has_one_partition():
-                warn(_OTHER_PARTITIONER)
+                warn(_PARTITIONER_WARNING)
         if self._warn_about_partition_field and record.names_partition:
             self._warn_about_partition_field = False
             if not self._has_one_partition():
@@ -494,7 +568,7 @@ class _Writer:
                 self._ensure_producer().poll(0.1)
         return False
 
-    def _delivered(self, number: int, error: KafkaError | None, _: object) -> None:
+    def _on_delivery_report(self, number: int, error: KafkaError | None, _: object) -> None:
         if error is None:
             self._outcomes.acknowledge(number)
         else:
@@ -502,7 +576,8 @@ class _Writer:
 
     def _fail(self, number: int, outcome: Outcome, error: KafkaError) -> None:
         reason = explain(error)
-        # librdkafka drops the broker's message, and brokers give this error for no other reason.
+        # Strandline rejects a write to a mirrored topic with this error, and uses it for no other write. librdkafka
+        # drops the broker's explanation, so it is added here.
         if error.name() == "POLICY_VIOLATION":
             reason += "; a mirror copies this topic, so write to its source, or promote it"
         self._outcomes.fail(number, outcome, reason)

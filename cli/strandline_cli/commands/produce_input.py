@@ -1,7 +1,14 @@
 """Splits the input of `strandline produce` into lines, and turns a line of text into a record.
 
-Byte-order marks, UTF-16, line ending style, a missing final newline and blank lines do not affect the records. A line
-that cannot be decoded is rejected with its line number, because a corrupt record cannot be withdrawn.
+The same text should give the same records, whichever editor or shell has saved it. `read_lines` therefore converts
+UTF-16 and UTF-32 to UTF-8, accepts all styles of line endings, and drops byte-order marks and blank lines. It rejects a
+line that it cannot decode instead of guessing, because a corrupt record cannot be withdrawn from a topic.
+
+The command combines one function of each type:
+
+- A *splitter* yields the bytes of each record of a stream. `read_lines` yields each line, and `read_whole` all bytes.
+- A *parser* turns those bytes into a `Record`. `line_reader` builds the parser for plain text, and `encoding_reader`
+  adds the encoding with a schema. The parser for --json is in `produce_json`.
 """
 
 from __future__ import annotations
@@ -21,6 +28,7 @@ Splitter = Callable[[Any], Iterator[tuple[int, bytes]]]
 """Yields the line number and the bytes of each record of a stream."""
 
 MAX_RECORD_BYTES = 64 << 20
+"""The largest record that the command sends. It also limits the memory that input without line ends can take."""
 BINARY = "binary"
 """The value of --encoding that sends each line undecoded."""
 _BINARY_LOSS = (
@@ -42,10 +50,13 @@ class Record(NamedTuple):
 
 
 class InputError(ValueError):
-    """An input line is invalid.
+    """The input has a line that cannot become a record.
 
-    The first argument is a message that continues "line 3 ..." and includes the next step. The optional second argument
-    is the line's number.
+    The first argument is the message without its subject, such as "has no ':' between key and value". The command puts
+    the location, such as "line 3", in front of it.
+
+    A splitter passes the line's number as a second argument, because it fails before it has yielded that number. A
+    parser omits the number, because the command already knows which line it is parsing.
     """
 
 
@@ -58,7 +69,12 @@ def read_whole(stream: Any) -> Iterator[tuple[int, bytes]]:
 
 
 def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and UTF-8 text of each non-blank line. Raises InputError(reason, line number)."""
+    """Yield the number and the UTF-8 text of each line that is not blank, without its line ending.
+
+    `encoding` is the value of --encoding. None expects UTF-8, but also recognizes UTF-16 and UTF-32. `BINARY` yields
+    each line without decoding it. Blank lines count in the numbering, so that the numbers match those of an editor.
+    Raises InputError with the line's number.
+    """
     readline = _line_source(stream, encoding)
     number = 0
     warn_about_loss = encoding == BINARY
@@ -74,6 +90,7 @@ def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, 
             return
         if len(line) >= MAX_RECORD_BYTES:
             raise InputError(f"is longer than {MAX_RECORD_BYTES >> 20} MiB, the largest record", number)
+        # In binary data, the bytes that look like line ends may be content. Warn when the first of them is dropped.
         if warn_about_loss and (line.endswith((b"\n", b"\r")) or line.isspace()):
             warn_about_loss = False
             warn(_BINARY_LOSS)
@@ -81,12 +98,12 @@ def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, 
         if encoding != BINARY:
             # Concatenated files may have a byte-order mark on any line.
             line = line.removeprefix(codecs.BOM_UTF8)
-            _check_text(line, number)
+            _check_utf8(line, number)
         if line.strip():
             yield number, line
 
 
-def _check_text(line: bytes, number: int) -> None:
+def _check_utf8(line: bytes, number: int) -> None:
     if line.isascii():
         return
     try:
@@ -100,7 +117,12 @@ def _check_text(line: bytes, number: int) -> None:
 
 
 def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
-    """Return a `readline` function for the stream's encoding and line endings."""
+    """Return a function that reads the next line, up to a maximum length, and returns b"" at the end of the stream.
+
+    Usually that is the stream's own `readline`. It handles only bytes that need no conversion and lines that end with a
+    line feed, so any other input is read through a text wrapper. The choice depends on the first bytes of the stream,
+    which are not consumed.
+    """
     readline: Callable[[int], bytes] = stream.readline
     if encoding == BINARY:
         return readline
@@ -112,7 +134,8 @@ def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
         has_lone_carriage_returns = b"\r" in head[:-1] and b"\n" not in head
         if not has_lone_carriage_returns:
             return readline
-    # The input needs transcoding, or its lines end with a lone carriage return.
+    # The input needs converting, or its lines end with a lone carriage return. In the second case, "surrogateescape"
+    # passes invalid bytes through unchanged, so that `_check_utf8` can report the exact line.
     errors = "strict" if encoding else "surrogateescape"
     text = io.TextIOWrapper(stream, encoding or "utf-8", errors, newline=None)
     return lambda limit: text.readline(limit).encode("utf-8", errors)
@@ -125,17 +148,23 @@ def _detect_wide_encoding(head: bytes) -> str | None:
         return "utf-32"
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "utf-16"
-    # Without a mark, the zero byte of a first ASCII character shows the byte order.
+    # Without a mark, assume that the text starts with an ASCII character. In UTF-16, one of its two bytes is zero: "a"
+    # is 00 61 in big-endian order and 61 00 in little-endian order.
     if 0 in head[:2] and head[:2] != b"\0\0":
         return "utf-16-be" if head[0] == 0 else "utf-16-le"
     return None
 
 
 def line_reader(key: str | None, separator: str | None, headers: Headers) -> Callable[[bytes], Record]:
-    """Return a function that turns a line into a record, with a fixed key or the text before `separator`."""
+    """Return the parser for lines of plain text. All its records get `headers`.
+
+    Without a `separator`, the whole line is the value, and `key` is the key of every record. With a `separator`, the
+    line is split at its first occurrence into key and value. Raises UsageError if the separator is empty.
+    """
     if separator is None:
         fixed_key = None if key is None else key.encode()
         return lambda line: Record(line, fixed_key, headers)
+    # A tab is hard to type in a shell, so a backslash followed by "t" stands for it.
     separator_bytes = separator.replace("\\t", "\t").encode()
     if not separator_bytes:
         raise click.UsageError("--key-separator is empty; give the text between key and value, such as :")
@@ -150,7 +179,10 @@ def line_reader(key: str | None, separator: str | None, headers: Headers) -> Cal
 
 
 def encoding_reader(read: Callable[[bytes], Record], encoder: Encoder) -> Callable[[bytes], Record]:
-    """Return a function that also encodes the key and the value of each record, if the encoder is active."""
+    """Return a parser that calls `read`, and then encodes the record's key and value, for example with a schema.
+
+    If the user has chosen no such encoding, the result is `read` itself.
+    """
 
     def encode(line: bytes) -> Record:
         record = read(line)

@@ -1,7 +1,19 @@
-"""Parses the lines of `strandline produce --json`, which have the format that `consume --json` prints.
+"""Parses the lines of `strandline produce --json`.
 
-A line is an object such as `{"key": "a", "value": {"n": 1}, "headers": {"source": "web"}}`. A string is sent as its UTF-8
-bytes, and any other value as JSON. `keyBase64` and `valueBase64` carry bytes that are not text.
+The format is the one that `consume --json` prints, so that piping one command into the other copies records. Each line
+is an object such as `{"key": "a", "value": {"n": 1}, "headers": {"source": "web"}}`. The key and the value become bytes
+by these rules, shown for the value:
+
+    "value": "text"         the UTF-8 bytes of the string, without quotes
+    "value": {"n": 1}       the JSON text, as for every other type
+    "value": null           no value, which makes the record a tombstone
+    "valueBase64": "AAE="   the decoded bytes, for data that is not text
+
+An `Encoder` can then convert the result, for example to Avro with a schema from a registry. It reverses the decoding
+that `consume` can do.
+
+An unknown field is an error, because ignoring it would silently drop data. The message of each InputError lacks a
+subject, because the command puts the line's location in front of it.
 """
 
 from __future__ import annotations
@@ -20,18 +32,24 @@ from strandline_cli.schemas.encoding import Encoder
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
 # Fields that `consume --json` prints and `produce` ignores.
 _IGNORED_FIELDS = ("topic", "partition", "offset")
-# Fields that `consume --json` adds if it decodes keys or values.
+# Fields that `consume --json` adds if it decodes keys or values. They name the schema that it used, or say why the
+# decoding failed.
 _DECODING_FIELDS = ("keySchema", "keyError", "valueSchema", "valueError")
+# A JSON string can contain half of a UTF-16 surrogate pair, which UTF-8 cannot encode.
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-# Numbers of ten digits, which as seconds are the years 2001 to 2286.
-_LIKE_SECONDS = range(10**9, 10**10)
+# A timestamp of ten digits is almost certainly in seconds, where it means a year from 2001 to 2286.
+_TIMESTAMPS_IN_SECONDS = range(10**9, 10**10)
 _INVALID_TIMESTAMP = (
     'has a "timestamp" that is neither milliseconds since 1970 nor a time such as 2026-12-24T18:00:00Z'
 )
 
 
 def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> Record:
-    """Parse a line in the format of `consume --json`. Raises InputError or SchemaError."""
+    """Return the record that a line describes. Raises InputError or SchemaError.
+
+    `common` has the headers from --header, which precede the line's own headers. `encoder` converts the key and the
+    value, if the user has chosen an encoding for them.
+    """
     try:
         fields = exact_json.loads(line, unique_names=bool(encoder and encoder.value_subject))
     except ValueError as error:
@@ -46,8 +64,8 @@ def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> 
     headers = _json_headers(fields.get("headers") or [])
     timestamp_ms = _json_timestamp_ms(fields.get("timestamp") or 0)
     return Record(
-        value=_encoded(fields, "value", encoder),
-        key=_encoded(fields, "key", encoder),
+        value=_encode_field(fields, "value", encoder),
+        key=_encode_field(fields, "key", encoder),
         headers=[*common, *headers],
         timestamp=timestamp_ms,
         names_partition=fields.get("partition") is not None,
@@ -59,6 +77,7 @@ def _check_field_names(fields: Mapping[str, object], *, has_encoder: bool) -> No
     from strandline_cluster.validation.schema import did_you_mean
 
     for name in fields:
+        # The line holds decoded data. Without an encoder it would be sent as JSON, and not in its original format.
         if name in _DECODING_FIELDS and not has_encoder:
             raise InputError(
                 f"has the unknown field {name!r}; to copy records, consume them without --schema-registry and --key-type"
@@ -74,6 +93,7 @@ def _check_field_names(fields: Mapping[str, object], *, has_encoder: bool) -> No
 def _json_headers(headers: object) -> Headers:
     """Parse a list of headers, or an object with a value for each name. Raises InputError."""
     if isinstance(headers, dict):
+        # {"key": "a", "value": "b"} could be the header "a", or two headers that are called "key" and "value".
         if headers.keys() in ({"key", "value"}, {"key", "valueBase64"}):
             raise InputError(
                 'has "headers" that could be one header or two; write [{"key": "...", "value": ...}]'
@@ -87,15 +107,19 @@ def _json_headers(headers: object) -> Headers:
 
 
 def _json_timestamp_ms(timestamp: object) -> int:
-    """Parse milliseconds since 1970, or a time in ISO 8601. Raises InputError."""
+    """Return a "timestamp" in milliseconds since 1970. 0 lets librdkafka use the current time.
+
+    The field may be a number, a string of digits, or a time in ISO 8601. Raises InputError.
+    """
     if isinstance(timestamp, str) and re.match(r"\s*[0-9]{4}-", timestamp):
         return _iso_timestamp_ms(timestamp.strip())
+    # `exact_json` can keep a number as its original text, so that it is never rounded.
     digits = timestamp.text if isinstance(timestamp, exact_json.Number) else timestamp
     if isinstance(digits, str) and re.fullmatch(r"[0-9]{1,19}", digits):
         timestamp = int(digits)
     if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
         raise InputError(_INVALID_TIMESTAMP)
-    if timestamp in _LIKE_SECONDS:
+    if timestamp in _TIMESTAMPS_IN_SECONDS:
         # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
         raise InputError('has a "timestamp" in seconds; write milliseconds')
     return timestamp
@@ -119,24 +143,32 @@ def _iso_timestamp_ms(text: str) -> int:
     return timestamp_ms
 
 
-def _encoded(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:
-    """Return the key or the value. One that `consume` could not decode is sent as it was stored."""
+def _encode_field(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:
+    """Return the bytes to send for the field `name`, which is "key" or "value". None means a null key or value.
+
+    The encoder is skipped for data that is already in its stored form. That applies to Base64, and to a field that
+    `consume` could not decode and therefore marked with "keyError" or "valueError".
+    """
     data = _json_bytes(fields, name)
     if encoder is None or f"{name}Base64" in fields or f"{name}Error" in fields:
         return data
     if data is None:
         if name not in fields or fields.get(f"{name}Schema") is None:
             return None
-        data = b"null"  # A null that a schema decoded is not a tombstone.
+        # The field names a schema, so the original record had bytes that decode to null. It was not a tombstone, and
+        # the null must be encoded again.
+        data = b"null"
     return encoder.field(name, fields[name], data, fields.get(f"{name}Schema"))
 
 
 def _is_header(header: object) -> bool:
+    """Return whether `header` is an object whose "key" is a string that UTF-8 can encode."""
     name = header.get("key") if isinstance(header, dict) else None
     return isinstance(name, str) and not _SURROGATE.search(name)
 
 
 def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
+    """Return a field's bytes by the module's rules, or None if it is null or absent. Raises InputError."""
     if f"{name}Base64" in fields:
         try:
             return base64.b64decode(fields[f"{name}Base64"], validate=True)

@@ -1,7 +1,14 @@
-"""Tracks which lines of `produce` are written, and describes them after a failure. This module does no I/O.
+"""Tracks which lines of `strandline produce` are written, so that the user can resume after a failure.
 
-A producer has many records in flight, in several partitions, so lines after a failed one may be written too. A record that
-got no response may be stored all the same. Each line that was sent therefore ends as written, not written or unknown.
+A producer has many records in flight, in several partitions, so lines after a failed one may be written too. Also, a
+record that got no response may be stored all the same. "It failed at line 3" is therefore not enough. Each record is
+*pending* from the moment it is sent, and then gets one of three outcomes:
+
+    written       the broker has acknowledged it
+    not written   an error proves that the topic does not have it, so it is safe to send again
+    unknown       anything else, such as a timeout; sending it again may store it twice
+
+`Outcomes` keeps this state and words the report, as in "unknown: lines 2 to 4". This module does no I/O.
 """
 
 from __future__ import annotations
@@ -10,7 +17,10 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 _MAX_RANGES: Final = 50
-"""A report names this many ranges of failed lines. It treats all lines from there to the last failure as unknown."""
+"""The number of ranges of failed lines that a report describes exactly, which limits its length.
+
+One further range covers everything from there to the last failure, and is reported as unknown.
+"""
 _REJECTIONS: Final = frozenset(
     {
         "CLUSTER_AUTHORIZATION_FAILED",
@@ -92,9 +102,14 @@ def outcome_of(error_name: str) -> Outcome:
 
 
 class Outcomes:
-    """The records of one run, numbered in the order of the input.
+    """The outcomes of all records that one command sends.
 
-    The caller stops sending at the first failure, so the producer's queue limits both tables.
+    A record's *number* counts the records before it, starting at 0. It differs from the line number, because the input
+    can have blank lines and several files. The first outcome of a record is final, so a late delivery report is
+    ignored.
+
+    Written records are only counted. The caller stops sending at the first failure, so the pending and the failed
+    records are never more than the producer's queue holds, however long the input is.
     """
 
     def __init__(self) -> None:
@@ -113,7 +128,7 @@ class Outcomes:
         return bool(self._pending)
 
     def add(self, line: Line, now: float) -> int:
-        """Note a record that is about to be sent, and return its number."""
+        """Register a record as pending, and return its number for `acknowledge` or `fail`. `now` is the monotonic time."""
         number = self._sent_count
         self._pending[number] = _Pending(line, now)
         self._sent_count += 1
@@ -149,7 +164,11 @@ class Outcomes:
         return f"{line} {verb}: {reason}"
 
     def details(self) -> list[str]:
-        """Return the outcome of every line and how to resume, or nothing if `headline` has it all."""
+        """Return the lines of the report that follow `headline`: the outcome of all input, and how to resume.
+
+        The result is empty if nothing has failed. It is also empty if only the last record failed and is known not to
+        be written, because the user can then simply resume at the line in the headline.
+        """
         ranges = self._ranges()
         has_only_last_failed = list(self.failures) == [self._sent_count - 1]
         if not ranges or (has_only_last_failed and ranges[0].outcome is Outcome.NOT_WRITTEN):
@@ -157,7 +176,8 @@ class Outcomes:
         unknown = [str(lines) for lines in ranges if lines.outcome is Outcome.UNKNOWN]
         not_written = [str(lines) for lines in ranges if lines.outcome is Outcome.NOT_WRITTEN]
         not_written.append(f"everything after {self.last_line}")
-        # A record's number is also the count of the records before it.
+        # All records before the first failure are written, and that failure's number is their count. Any further
+        # written record must therefore come after it.
         is_written_after_failure = self.written_count > min(self.failures)
         report = []
         if is_written_after_failure:
@@ -175,12 +195,14 @@ class Outcomes:
         return [*report, step]
 
     def _ranges(self) -> list[_Range]:
+        """Return the failures in the order of the input, with consecutive records of the same outcome merged."""
         ranges: list[_Range] = []
         for number, failure in sorted(self.failures.items()):
             line, outcome = failure.line, failure.outcome
             follows_failure = number - 1 in self.failures
             if len(ranges) > _MAX_RANGES:
-                # The last range absorbs all further lines, whatever their outcome is.
+                # The report is long enough, so the last range absorbs all further failures. It may then span written
+                # records too, and unknown is the only outcome that is safe for all of them.
                 ranges[-1] = _Range(ranges[-1].first, line, Outcome.UNKNOWN)
             elif follows_failure and ranges[-1].outcome is outcome:
                 ranges[-1] = ranges[-1]._replace(last=line)
