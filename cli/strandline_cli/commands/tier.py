@@ -1,4 +1,23 @@
-"""`strandline tier`: inspects the tiered storage bucket and restores a lost cluster from it, without a broker."""
+"""`strandline tier`: works with the bucket of tiered storage, to which brokers upload their records.
+
+`ls`, `verify`, `scrub` and `restore` read the bucket directly, so they work even if the cluster is lost. This module
+defines them. `tier_restore` carries out the restore, and `tier_flush` and `tier_bootstrap` define the other two
+commands.
+
+A bucket can hold several clusters, each under its id. The commands mention these objects:
+
+    segment          a file of a partition's records
+    manifest         the list of a partition's segments; a segment is *published* once a manifest names it
+    page             a part of that list with older entries, to which manifests refer
+    claim            an empty object with which a new leader shows former leaders that their epochs are over
+    topic manifest   a topic's partition count, replication factor and configuration
+    snapshot         the committed group offsets of one partition of `__consumer_offsets`
+    cluster record   the cluster's name, ACLs and other state that belongs to no topic
+    restore point    a position in each partition at which every transaction is either complete or absent
+    inventory        a broker's list of the objects that must exist
+
+docs/formats.md has their keys and contents.
+"""
 
 from __future__ import annotations
 
@@ -93,6 +112,7 @@ def list_bucket(
             return topics, clusters
 
     topics, clusters = asyncio.run(read())
+    # Several clusters can have a topic of the same name, which `-o name` prints only once.
     names = dict.fromkeys(f"topic/{overview.keys.topic}" for overview in topics)
     if print_object(JSON if as_json else output, overview_object(topics), names):
         return
@@ -142,6 +162,8 @@ def verify(
     async def run() -> Totals:
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
             verifier = Verifier(view.store, report, log_check=BatchCheck if deep else None)
+            # The verifier checks the objects that the bucket lists. These two checks find what is missing from that
+            # listing. Their findings go through the verifier, so that they are printed and counted like its own.
             async for finding in history_findings(view, topic):
                 verifier.record(finding)
             async for finding in cluster_findings(view, cluster_id, topic):
@@ -268,8 +290,9 @@ def restore(
     from strandline_cluster.restore_status import RecoveryTarget
     from strandline_tiered.restore.plan import Choice
 
-    in_kubernetes = namespace is not None or cluster_name is not None
-    if in_kubernetes and (cluster_name is None or choice.bucket is None):
+    is_for_kubernetes = namespace is not None or cluster_name is not None
+    # The default bucket is that of the data directory, which a restore into Kubernetes does not have.
+    if is_for_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
     if recovery_target is None:
         recovery_target = "newest" if as_of_ms is None else "point"
@@ -297,6 +320,10 @@ def restore(
 
 
 def _print_leftover(leftover: dict[str, Any]) -> None:
+    """Print an object that no manifest needs.
+
+    Its field "waitsFor" says what must happen before the leader may delete it. It is empty if the next scrub may do so.
+    """
     state = (
         f"waits for {leftover['waitsFor']}" if leftover["waitsFor"] else "for the next scrub of its leader"
     )
@@ -334,6 +361,7 @@ def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
 
 
 def _topic_state(topic: TopicOverview) -> str:
+    """Summarize a topic's manifest, which is identified by its leader epoch and its sequence number, as in "3-7"."""
     if topic.problem:
         return f"its topic manifest cannot be read: {topic.problem}"
     manifest = topic.manifest
@@ -348,10 +376,11 @@ def _topic_state(topic: TopicOverview) -> str:
 
 
 def _partition_row(partition: PartitionOverview) -> tuple[str, ...]:
+    """Return a partition's cells for `PARTITION_COLUMNS`."""
     if not partition.manifest:
         # Without a manifest, only the first and the last column are known.
         unknown_cells = ["-"] * (len(PARTITION_COLUMNS) - 2)
-        return (str(partition.partition), *unknown_cells, _claims(partition))
+        return (str(partition.partition), *unknown_cells, _claimed_epochs(partition))
     return (
         str(partition.partition),
         str(partition.start_offset),
@@ -362,11 +391,12 @@ def _partition_row(partition: PartitionOverview) -> tuple[str, ...]:
         time_of(partition.max_timestamp),
         time_of(partition.written_at_ms),
         partition.manifest.removeprefix("manifests/").removesuffix(".manifest"),
-        _claims(partition),
+        _claimed_epochs(partition),
     )
 
 
-def _claims(partition: PartitionOverview) -> str:
+def _claimed_epochs(partition: PartitionOverview) -> str:
+    """Return the leader epochs for which the partition has a claim, or "-" if it has none."""
     return ",".join(map(str, partition.claims)) or "-"
 
 

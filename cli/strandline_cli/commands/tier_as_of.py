@@ -1,4 +1,16 @@
-"""The option `--as-of` of `strandline tier`, and what it adds to `ls` and `verify`."""
+"""The option `--as-of` of `strandline tier`, which reads the bucket as it was at an earlier time.
+
+An S3 bucket with versioning keeps the objects that were deleted. `Past` presents the versions of one moment as an
+ordinary object store, so the commands can read it like the present bucket. That lets a user return to the time before a
+mistake, such as a retention that was too short.
+
+`as_of_option` parses the time. `ls` and `verify` then call `opened_as_of`, which gives them the right store with or
+without the option.
+
+A restore to an earlier time normally uses the *restore point* of that time, a set of positions at which every
+transaction is either complete or absent. `verify` therefore also calls `history_findings`, which checks that such a
+restore could begin.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +37,14 @@ from strandline_tiered.stores.object_store import ObjectStore
 
 
 def _parse_as_of(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    """Return a time or an age as milliseconds since 1970, or None if the option is absent. Raises BadParameter."""
     from strandline_cli.client import positions
 
     if text is None:
         return None
     positions.warn_about_months(text)
     with contextlib.suppress(ValueError, OverflowError):
+        # The syntax is that of positions in a partition, which also includes offsets. Only times are valid here.
         position = positions.number_as_time(positions.parse(text, time.time_ns() // 1_000_000))
         if position.kind is positions.Kind.TIME:
             format_time(position.number)  # Raises an error for a time that later messages could not show.
@@ -52,16 +66,21 @@ class BucketView(NamedTuple):
 
     store: ObjectStore
     past: Past | None = None
-    """The history to which `store` belongs, or None without `--as-of`."""
+    """The earlier state of the bucket that `store` shows, or None without `--as-of`."""
     cluster_ids: tuple[UUID, ...] = ()
-    """The clusters that are selected at that time. Empty without `--as-of`."""
+    """The clusters whose earlier state the user is asking about. Empty without `--as-of`."""
 
 
 @contextlib.asynccontextmanager
 async def opened_as_of(
     choice: BucketChoice, as_of_ms: int | None, cluster_id: UUID | None
 ) -> AsyncIterator[BucketView]:
-    """Yield the bucket as of a time, and name each cluster's restore point on stderr. Raises ClickException."""
+    """Open the bucket, and yield it as it was at `as_of_ms`, or as it is now if that is None.
+
+    For an earlier time, the restore point of each cluster is also printed on standard error, because a restore would
+    return to that point and not to the exact time. `cluster_id` selects one cluster. Raises ClickException if the
+    bucket has no usable history for that time.
+    """
     async with opened(choice) as present:
         if as_of_ms is None:
             yield BucketView(present)
@@ -76,6 +95,7 @@ async def opened_as_of(
         if cluster_id is not None:
             cluster_ids = [cluster_id]
         else:
+            # Leave out the copies that restores have made, if they never started or are only temporary.
             clusters = await read_clusters(past.bucket)
             cluster_ids = [
                 cluster.cluster_id for cluster in clusters if cluster.is_complete and not cluster.is_temporary
@@ -95,13 +115,19 @@ async def _describe_point(store: ObjectStore, cluster_id: UUID) -> str:
         point = await load_newest_point(store, cluster_id)
     except FormatError as error:
         return f"an unreadable restore point: {error}"
+    # A cluster that stops taking points stores a withdrawn point, which covers nothing.
     if point is None or point.withdrawn:
         return "no restore point"
     return f"the restore point of {format_time(point.taken_at_ms)}"
 
 
 async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIterator[Finding]:
-    """Yield what would stop a restore to the view's time, although no manifest references it."""
+    """Yield the problems that would stop a restore to the view's time. Without `--as-of`, there are none.
+
+    An object version that has expired looks like an object that never existed, so checking the listed objects cannot
+    reveal it. This function instead reads each cluster as a restore would, and reports what that fails on. With a
+    `topic_name`, the problems of other topics are left out.
+    """
     for cluster_id in view.cluster_ids:
         assert view.past is not None
         try:

@@ -1,4 +1,12 @@
-"""`strandline tier bootstrap`: the process of the restore pod. It is hidden, because only the operator starts it."""
+"""`strandline tier bootstrap`: the process of the pod that restores a new Cluster from a bucket.
+
+A Cluster's `spec.bootstrap` can request the data of a lost cluster. The operator then starts a *restore pod* with this
+command, and starts no broker until the restore has ended. The command is hidden from --help, because users restore by
+hand with `tier restore` instead.
+
+The restore itself is in `strandline_cli.restore.runner`. This module supplies its `Platform`: the Kubernetes store, the
+new cluster's bucket, a way to open the bucket of `spec.bootstrap.source`, and the clock.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +28,8 @@ if TYPE_CHECKING:
 @click.option("--cluster-name", required=True, metavar="NAME", help="The Cluster, in the pod's namespace.")
 @click.option("--source-credentials-directory", metavar="DIR", help="Credentials for spec.bootstrap.source.")
 @click.option("--source-ca-file", metavar="FILE", help="CA certificates for spec.bootstrap.source.")
+# The time comes from the Cluster's spec, so this value is unused. The operator passes it so that an older image, which
+# would ignore that field and restore the present state, fails on an unknown option instead.
 @click.option(
     "--as-of", expose_value=False, help="Only stops an image that would ignore spec.bootstrap.asOf."
 )
@@ -43,6 +53,7 @@ def bootstrap(
                     open_source, credentials_directory=source_credentials_directory, ca_file=source_ca_file
                 ),
                 now_ms=lambda: time.time_ns() // 1_000_000,
+                # Only a cluster with a SCRAM listener stores passwords.
                 has_users=lambda cluster: any(
                     listener.authentication == SCRAM for listener in client_listeners(cluster.spec)
                 ),

@@ -1,4 +1,15 @@
-"""The bucket options of `strandline tier`, and the translation of bucket errors into messages."""
+"""Lets a command name a bucket with options, and open it.
+
+The commands of `strandline tier` and `strandline export` access the tiered storage bucket without a broker, so they
+need its location and credentials themselves. A command of `tier` uses this module in two steps:
+
+1. The decorator `bucket_options` adds the options, and passes their values as one `BucketChoice`. A command that writes
+   objects also has `encryption_options`.
+2. `async with opened(choice) as store` connects to the bucket, and turns its errors into messages for the user.
+
+The options default to the environment variables of a broker, so the commands need no options in a broker's pod. Without
+any bucket, they use that of the local cluster in --data-dir.
+"""
 
 from __future__ import annotations
 
@@ -56,23 +67,28 @@ ACCESS_OPTIONS = (
 
 @dataclass(frozen=True, slots=True)
 class BucketChoice:
-    """The bucket options. If `bucket` is None, the bucket of `data_dir` is used."""
+    """The bucket that the user has chosen and how to reach it, with one field for each option."""
 
     bucket: str | None
+    """A directory or a URL. None selects the bucket of the local cluster in `data_dir`."""
     endpoint_url: str | None
+    """The bucket's server, or None for the provider's public cloud."""
     region: str | None
     data_dir: Path
     path_style: str = "auto"
+    """Whether the bucket's name goes into the path of a URL instead of its host: "true", "false" or "auto"."""
     ca_file: str | None = None
     credentials_directory: str | None = None
     encryption: Encryption | None = None
+    """The server-side encryption of new objects, or None for the default of the bucket."""
 
     @property
     def location(self) -> BucketLocation:
         """The chosen bucket. Raises ClickException."""
-        return given_bucket(self.bucket, self.endpoint_url) or self._of_data_dir()
+        return given_bucket(self.bucket, self.endpoint_url) or self._location_of_data_dir()
 
-    def _of_data_dir(self) -> BucketLocation:
+    def _location_of_data_dir(self) -> BucketLocation:
+        """Return the bucket that the data directory has recorded, or else the default bucket inside that directory."""
         layout = DataDir(self.data_dir)
         try:
             return recorded_bucket(layout) or BucketLocation.of(str(layout.bucket_dir))
@@ -123,7 +139,10 @@ def bucket_options(command: Command) -> Command:
 
 
 def encryption_options(command: Command) -> Command:
-    """Add the options of a command that writes to the bucket. Place this decorator below `bucket_options`."""
+    """Add the options for encrypting new objects, and put their values into the command's `choice`.
+
+    Place this decorator below `bucket_options`, because it needs the `choice` that `bucket_options` creates.
+    """
 
     @click.option(
         "--encryption-type",
@@ -152,7 +171,11 @@ def encryption_options(command: Command) -> Command:
 
 @contextlib.asynccontextmanager
 async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
-    """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
+    """Yield the bucket's object store, and close it afterwards.
+
+    Raises ClickException if the bucket is missing. If a request inside the block is rejected or cannot reach the
+    bucket, that error also becomes a ClickException, so the commands need not handle it.
+    """
     from strandline_tiered.stores.object_store import Rejected, Unavailable
     from strandline_tiered.stores.open_store import open_bucket
 
@@ -164,6 +187,7 @@ async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
             location.name,
             endpoint_url=location.endpoint_url,
             region=choice.region,
+            # "auto" becomes None, which leaves the choice to the store.
             path_style={"true": True, "false": False}.get(choice.path_style),
             ca_file=choice.ca_file,
             credentials_directory=choice.credentials_directory,

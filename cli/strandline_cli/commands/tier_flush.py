@@ -1,7 +1,15 @@
-"""`strandline tier flush`: asks a running cluster to upload everything, and waits for the result.
+"""`strandline tier flush`: makes a running cluster upload everything to its bucket now, and waits for the result.
 
-A flush is *quiescent* if no client wrote while it ran. A topic has *opted out* if its records are not uploaded to the
-bucket. A restore preserves exactly-once processing only after a quiescent flush that includes all topics.
+Brokers upload in the background, so the bucket normally lacks the newest records. A *flush* closes that gap, for
+example before the cluster is deleted and restored elsewhere. The command requests it with an annotation on the Cluster.
+The brokers do the work and report their progress in the cluster's store, where the command reads it.
+
+A complete flush has everything that was committed before the request. But a restore preserves exactly-once processing
+only if two more conditions hold, so the result reports both:
+
+- The flush was *quiescent*, which means that no client wrote while it ran. Partitions are flushed at different moments,
+  so otherwise the bucket can hold a part of a transaction.
+- No topic has *opted out*, which means that it is configured to keep its records out of the bucket.
 """
 
 from __future__ import annotations
@@ -83,10 +91,16 @@ def flush(
 
     if namespace is not None and cluster_name is None:
         raise click.UsageError("Kubernetes needs --cluster-name")
+    # Brokers start a flush when the annotation gets a new value. The random part keeps two requests of the same second
+    # apart.
     request_id = f"{datetime.now(tz=UTC):%Y-%m-%dT%H:%M:%SZ}-{secrets.token_hex(4)}"
 
     async def run() -> FlushStatus:
-        opening = _in_dev(data_dir) if cluster_name is None else _in_kubernetes(namespace, cluster_name)
+        opening = (
+            _open_local_cluster(data_dir)
+            if cluster_name is None
+            else _open_kubernetes_cluster(namespace, cluster_name)
+        )
         async with opening as (store, name):
             cluster = Cluster.from_object(await store.get(CLUSTER, name))
             if cluster.suspended:
@@ -118,7 +132,8 @@ def flush(
 
 
 @contextlib.asynccontextmanager
-async def _in_dev(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
+async def _open_local_cluster(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
+    """Yield the store and the Cluster's name. Raises ClickException if no brokers run that could do the flush."""
     async with open_store(data_dir) as store:
         if not DataDir(data_dir).in_use():
             raise click.ClickException(
@@ -128,7 +143,10 @@ async def _in_dev(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
 
 
 @contextlib.asynccontextmanager
-async def _in_kubernetes(namespace: str | None, name: str) -> AsyncIterator[tuple[ClusterStore, str]]:
+async def _open_kubernetes_cluster(
+    namespace: str | None, name: str
+) -> AsyncIterator[tuple[ClusterStore, str]]:
+    """Yield the store and the Cluster's name. Raises ClickException if the Cluster has no bucket."""
     from strandline_cluster.kubernetes_store import open_kubernetes_store
     from strandline_cluster.model import CLUSTER
 
@@ -167,6 +185,7 @@ def result_lines(status: FlushStatus) -> Iterator[str]:
             yield "clients wrote during the flush; for a restore with exactly-once, stop them and flush again"
     if result.opted_out:
         names = ", ".join(result.opted_out)
+        # The status lists only a limited number of names, but counts all topics.
         unlisted_count = result.opted_out_count - len(result.opted_out)
         if unlisted_count:
             names += f" and {unlisted_count} more"

@@ -1,8 +1,14 @@
-"""The findings of `strandline tier verify` that no listed object leads to: vanished objects and overdue restore points.
+"""The checks of `strandline tier verify` for objects that should be in the bucket and are not.
 
-Verification starts from the objects that the bucket lists, so it cannot notice an object that has disappeared together with
-all references to it. This module therefore compares the bucket with the *inventories*, in which brokers name the objects
-that must exist. It also checks the *cluster record*, which holds the ACLs and which a running cluster rewrites regularly.
+The main verification starts from the objects that the bucket lists, and follows their references. It cannot notice an
+object that has vanished together with all references to it, such as a whole topic. This module adds three checks for
+each cluster, and returns each problem as a `Finding`:
+
+1. Every object that an *inventory* names must exist. Each broker writes such a list of required objects to the bucket.
+2. The cluster must have a readable *cluster record*. That object holds the ACLs. A running cluster rewrites it
+   regularly, so its time also shows when the cluster was last alive.
+3. A running cluster must keep replacing its *restore point*, the latest state to which a restore can return without
+   splitting a transaction. A point that was not replaced in time is *overdue*.
 """
 
 from __future__ import annotations
@@ -24,8 +30,8 @@ from strandline_tiered.restore.cluster_catalog import read_clusters, read_stored
 from strandline_tiered.restore.lineage import StoredCluster
 from strandline_tiered.stores.object_store import ObjectStore
 
-_RUNNING_MS = 3 * REFRESH_INTERVAL_MS
-"""A cluster counts as running if its record is at most this old."""
+_MAX_RUNNING_RECORD_AGE_MS = 3 * REFRESH_INTERVAL_MS
+"""A cluster counts as running if its record is at most this old. That allows for two missed rewrites."""
 _FIRST_RECORD_WAIT_S = 10.0
 """How long a cluster that has topics but no record is given to write one."""
 
@@ -33,7 +39,11 @@ _FIRST_RECORD_WAIT_S = 10.0
 async def cluster_findings(
     view: BucketView, cluster_id: UUID | None, topic: str | None
 ) -> AsyncIterator[Finding]:
-    """Yield the findings of one cluster or all, optionally only for a topic. Raises ObjectStoreError."""
+    """Yield the findings of the three checks, for one cluster or, if `cluster_id` is None, for all clusters.
+
+    With a `topic`, only the first check applies, and only to the objects of that topic. If the view shows an earlier
+    time, ages are measured from that time. Raises ObjectStoreError.
+    """
     store, past = view.store, view.past
     now_ms = past.time_ms if past is not None else time.time_ns() // 1_000_000
     clusters = [await read_stored_cluster(store, cluster_id)] if cluster_id else await read_clusters(store)
@@ -53,13 +63,17 @@ async def cluster_findings(
 
 
 async def _record_finding(store: ObjectStore, cluster: StoredCluster, now_ms: int) -> Finding | None:
-    """Return what the cluster record shows, or why there is none."""
+    """Check a cluster's record and its restore point, and return the problem or None.
+
+    If the record is missing, this can wait `_FIRST_RECORD_WAIT_S` for it to appear.
+    """
     prefix = records_prefix(cluster.cluster_id)
     if cluster.damage:
         return Finding(prefix, f"damaged cluster record, the ACLs are unknown: {cluster.damage}")
     if cluster.record is not None:
-        return await _overdue_point(store, cluster.record, now_ms)
-    # Every release that writes stamps also writes records.
+        return await _overdue_point_finding(store, cluster.record, now_ms)
+    # There is no record, which is normal for a cluster of an old release. Stamps, which are empty marker objects, tell
+    # the cases apart: every release that writes stamps also writes records.
     if not await _has_objects(store, stamps_prefix(cluster.cluster_id)):
         return None
     if not await _has_objects(store, cluster_prefix(cluster.cluster_id)):
@@ -68,7 +82,8 @@ async def _record_finding(store: ObjectStore, cluster: StoredCluster, now_ms: in
             "no cluster record and no topic: unless the cluster has just started, the bucket has lost them",
             is_damage=False,
         )
-    # A new cluster writes its first record and its first topic manifests concurrently.
+    # The cluster has topics but no record. A new cluster writes its first record and its first topic manifests
+    # concurrently, so the record may be about to arrive.
     await asyncio.sleep(_FIRST_RECORD_WAIT_S)
     if await _has_objects(store, prefix, suffix=".cluster"):
         return None
@@ -82,9 +97,13 @@ async def _has_objects(store: ObjectStore, prefix: str, suffix: str = "") -> boo
     return False
 
 
-async def _overdue_point(store: ObjectStore, record: ClusterRecord, now_ms: int) -> Finding | None:
-    """Return a finding if a running cluster has failed to replace its point in time, by the cluster's own clock."""
-    is_running = record.deleted_at_ms is None and record.written_at_ms >= now_ms - _RUNNING_MS
+async def _overdue_point_finding(store: ObjectStore, record: ClusterRecord, now_ms: int) -> Finding | None:
+    """Return a finding if a running cluster has failed to replace its restore point in time.
+
+    The point's expiry is compared with the time of the cluster record, and not with `now_ms`. Both times then come from
+    the cluster, and a point does not become overdue merely because the cluster has stopped.
+    """
+    is_running = record.deleted_at_ms is None and record.written_at_ms >= now_ms - _MAX_RUNNING_RECORD_AGE_MS
     if not is_running:
         return None
     try:
@@ -94,6 +113,8 @@ async def _overdue_point(store: ObjectStore, record: ClusterRecord, now_ms: int)
     if point is None:
         return None
     taken_at = format_time(point.taken_at_ms)
+    # `withdrawn` is the reason why the cluster has given up its point, and is empty for a valid point. Only repeated
+    # failures are a problem. The user may also have turned restore points off.
     if point.withdrawn.startswith(POINTS_FAILED):
         problem = f"the last one was withdrawn at {taken_at}, because {point.withdrawn}"
     elif not point.withdrawn and record.written_at_ms > point.expires_at_ms:

@@ -1,7 +1,21 @@
-"""`strandline tier restore`: runs the restore into a data directory of `strandline dev`, or into a Kubernetes namespace.
+"""`strandline tier restore`: rebuilds a lost cluster from its bucket, before the new cluster first starts.
 
-No controller coordinates it, so this module gives the new cluster its id, and rejects a target that is in use. Until the
-cluster starts, the command can be run again to resume or to add topics.
+The *source* is the lost cluster, whose objects are only read. The *destination* is the place of the new cluster: a data
+directory of `strandline dev`, or a Kubernetes namespace. The package `strandline_cli.restore` does the planning and
+copying. No controller coordinates this kind of restore, so `_restore` has to take care of the steps and their order:
+
+1. Check that the destination has nothing but what an earlier run of the same restore has left.
+2. Plan which topics and objects to copy. A dry run only checks those objects, and stops here.
+3. Store the new cluster's id and its source in the destination's ClusterState.
+4. Copy the objects within the bucket, to keys under the new id.
+5. Store the settings that brokers must obey, such as authorization.
+6. Create the Topics and their PartitionSets, which make the records readable once brokers start.
+
+Until the new cluster starts, the user can run the command again to resume it or to add topics. Each run is an *attempt*
+with a higher number than those before it.
+
+A step that cannot continue raises StalledError with a reason, to which `_explain_stall` adds the advice for this
+command. The steps share one `World`, a snapshot of the destination's objects from before this run changed anything.
 """
 
 from __future__ import annotations
@@ -60,7 +74,8 @@ from strandline_tiered.stores.object_store import ObjectStore, SourceFailed
 
 PROGRESS_INTERVAL_S = 2.0
 _NOT_EMPTY = "NotEmpty"
-_AGAIN = "run the same command again to resume"
+"""The reason of a StalledError about a destination that holds something which this restore must not replace."""
+_RESUME_ADVICE = "run the same command again to resume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +92,7 @@ class RestoreOptions:
     deep: bool
     """Whether to read back and verify every copy."""
     target: RecoveryTarget = RecoveryTarget.NEWEST
+    """Whether to restore all uploads, or to return to the last restore point, where no transaction is split."""
     allows_gaps: bool = False
     """Whether to leave out the records of missing or damaged objects, instead of failing."""
     as_of_ms: int | None = None
@@ -105,9 +121,13 @@ class Destination:
 
 @contextlib.asynccontextmanager
 async def in_directory(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Destination]:
-    """Lock a data directory, and create it if the restore will write to it. Raises LayoutError."""
+    """Yield a data directory as the destination, and lock it so that no cluster starts in it meanwhile.
+
+    The directory and its store are created only if the restore will write to them. Otherwise an empty store in memory
+    stands in, so that the command leaves nothing behind. Raises LayoutError.
+    """
     layout = DataDir(data_dir)
-    # A dry run creates no store. Nor does a restore that `_check_unused` will reject because of a broker's volume.
+    # Two kinds of run write nothing: a dry run, and one that `_check_unused` will reject because of a broker's volume.
     uses_store_file = layout.store_file.exists() or not (dry_run or layout.any_broker_volume())
     async with contextlib.AsyncExitStack() as stack:
         if uses_store_file:
@@ -144,15 +164,19 @@ async def restore(
             try:
                 report = await _restore(bucket, choice, destination, options)
             except StalledError as error:
-                raise click.ClickException(await _explain(error, destination, choice, options)) from error
+                raise click.ClickException(
+                    await _explain_stall(error, destination, choice, options)
+                ) from error
     except LayoutError as error:
         raise click.ClickException(str(error)) from error
     except StoreError as error:
-        raise click.ClickException(f"the cluster store: {error}; {_AGAIN}") from error
+        raise click.ClickException(f"the cluster store: {error}; {_RESUME_ADVICE}") from error
     except SourceChangedError as error:
-        raise click.ClickException(f"{error}; stop cluster {options.source}, and {_AGAIN}") from error
+        raise click.ClickException(f"{error}; stop cluster {options.source}, and {_RESUME_ADVICE}") from error
     except SourceFailed as error:
-        raise click.ClickException(f"the temporary directory cannot be used: {error}; {_AGAIN}") from error
+        raise click.ClickException(
+            f"the temporary directory cannot be used: {error}; {_RESUME_ADVICE}"
+        ) from error
     as_of = f" as of {options.as_of}" if options.as_of else ""
     subject = f"cluster {options.source}{as_of} into {destination.where}"
     if report.is_done:
@@ -163,10 +187,12 @@ async def restore(
 async def _restore(
     bucket: ObjectStore, choice: BucketChoice, destination: Destination, options: RestoreOptions
 ) -> Report:
+    """Take the steps in the module's docstring, and return the report. Raises StalledError."""
     store, name = destination.store, destination.cluster
     world = await read_world(store, name)
     await _check_unused(destination, world, options.source, options.as_of)
     source = await _find_source(bucket, options)
+    # An earlier run, or the operator, may have chosen the id already. Keeping it lets this run reuse earlier copies.
     cluster_id = UUID(world.state.cluster_id) if world.state is not None else uuid4()
     copy = Copy(
         source,
@@ -176,7 +202,7 @@ async def _restore(
         attempt=await next_attempt(bucket, cluster_id),
         started_at_ms=time.time_ns() // 1_000_000,
         target=options.target,
-        strict=True,
+        strict=True,  # Each name in --topic and --leave-out must match a topic.
         deep=options.deep,
         allows_gaps=options.allows_gaps,
     )
@@ -195,7 +221,7 @@ async def _restore(
             record_bucket(destination.layout, choice.location)
         await _execute(procedure, bucket, destination, world, cluster_id)
     report = procedure.report(is_done=not options.dry_run)
-    report.notes += _notes(report, destination, world)
+    report.notes += _next_steps(report, destination, world)
     return report
 
 
@@ -220,17 +246,20 @@ async def _execute(
         await procedure.copy_objects()
     finally:
         printer.cancel()
-    # Stop if a later run has begun, because this run would count that run's manifests among its own leftovers.
+    # The next steps delete what earlier attempts have left. If a later attempt has begun, this run would mistake its
+    # work for such leftovers, so it must stop. Without a later attempt, the next free number directly follows this one.
     unused_attempt = await next_attempt(bucket, cluster_id)
     if unused_attempt > procedure.copy.attempt + 1:
         raise StalledError("Replaced", f"a later restore into {destination.where} has begun; let it finish")
-    # This must precede `_configure`. After that, a repeated run treats all remaining Topics as part of this restore.
+    # This must precede `_store_cluster_settings`, which sets the time of the restore. Once that time is set, a repeated
+    # run takes every remaining Topic as part of this restore (see `_topics_to_keep`).
     await remove_outdated_topics(destination.store, destination.cluster, procedure.planned_objects().topics)
-    await _configure(procedure, destination, world)
+    await _store_cluster_settings(procedure, destination, world)
     await procedure.create_objects()
 
 
 async def _find_source(bucket: ObjectStore, options: RestoreOptions) -> Source:
+    """Return the lost cluster as the bucket shows it now, or as it showed it at the time of --as-of."""
     if options.as_of_ms is not None:
         return await Past(bucket, options.as_of_ms, time.time_ns() // 1_000_000).source(options.source)
     clusters = await read_clusters(bucket)
@@ -238,7 +267,12 @@ async def _find_source(bucket: ObjectStore, options: RestoreOptions) -> Source:
 
 
 async def _check_unused(destination: Destination, world: World, source: UUID, as_of: str) -> None:
-    """Raise StalledError unless the destination is empty or has only the objects of a restore from `source`."""
+    """Raise StalledError unless the destination is empty, or has only what an earlier run of this restore has left.
+
+    A restore replaces the destination's state, so it must never run where a cluster may have records of its own. An
+    earlier run counts as the same restore only if it had the same `source` and the same `as_of`, which is empty for the
+    present.
+    """
     volume = None if destination.layout is None else destination.layout.any_broker_volume()
     if volume is not None:
         raise StalledError(
@@ -251,6 +285,8 @@ async def _check_unused(destination: Destination, world: World, source: UUID, as
         raise StalledError(
             _NOT_EMPTY, f"it has {plural(len(unrestored_names), 'topic')} ({first_names(unrestored_names)})"
         )
+    # This call is made only for its check. It raises StalledError if any partition is not from a restore or has had a
+    # leader.
     await unstarted_partition_sets(destination.store, destination.cluster)
     if world.state is None:
         return
@@ -277,8 +313,14 @@ async def _check_unused(destination: Destination, world: World, source: UUID, as
 
 
 async def _continue_earlier_run(procedure: Restore, world: World) -> None:
-    """Keep the topics of an earlier run in the plan. Raise StalledError if the plan contradicts that run."""
-    existing_ids = {sets.topic_name: sets.topic_id for sets in world.sets if not sets.deleting}
+    """Add the topics that an earlier run has restored to this run's plan, even if the user did not select them again.
+
+    A run deletes the copies that are not in its plan, so those topics would otherwise be lost. Raises StalledError if
+    the two runs cannot be combined, because a topic has another id, is gone from the source, or would get another spec.
+    """
+    existing_ids = {
+        topic_sets.topic_name: topic_sets.topic_id for topic_sets in world.sets if not topic_sets.deleting
+    }
     for plan in procedure.copy.topics.topics:
         name = plan.keys.topic
         if name in existing_ids and existing_ids[name] != plan.keys.topic_id:
@@ -287,7 +329,8 @@ async def _continue_earlier_run(procedure: Restore, world: World) -> None:
             )
 
     earlier_topics = {topic.topic_name: topic for topic in _topics_to_keep(world)}
-    # A topic that is restored empty has a Topic and no partitions yet, so only its name identifies it.
+    # A topic with partitions is kept as NAME-ID, because the bucket can have several topics of one name. A topic that
+    # was restored empty has a Topic object but no partitions, and thus no id yet, so it is kept by its name.
     names_to_keep = earlier_topics.keys() - existing_ids.keys()
     names_to_keep |= {f"{name}-{topic_id}" for name, topic_id in existing_ids.items()}
     if names_to_keep:
@@ -311,14 +354,23 @@ async def _continue_earlier_run(procedure: Restore, world: World) -> None:
 
 
 def _topics_to_keep(world: World) -> list[Topic]:
-    """Return the destination's Topics, without those that an earlier cluster's restore has left behind."""
-    # A run sets this time before it creates any Topic.
+    """Return the destination's Topics that must stay in the plan.
+
+    Topics outlive their Cluster, so a namespace can still have those that were restored for a previous Cluster. They
+    are left out, unless a manifest was applied to them.
+    """
+    # A run removes the previous Cluster's leftovers, then sets this time, and only then creates Topics. If the time is
+    # set, all Topics therefore belong to this restore.
     has_earlier_run = world.state is not None and world.state.restored_at_ms > 0
     return [topic for topic in world.topics if has_earlier_run or not is_left_by_restore(topic)]
 
 
-async def _configure(procedure: Restore, destination: Destination, world: World) -> None:
-    """Store what brokers must obey, including authorization, before the PartitionSets make any record readable."""
+async def _store_cluster_settings(procedure: Restore, destination: Destination, world: World) -> None:
+    """Store the restored state that brokers must obey in the ClusterState, and create a local Cluster if there is none.
+
+    This includes whether authorization is on. It must be stored before the PartitionSets are created, or else a broker
+    could serve the records without their ACLs.
+    """
     store, name = destination.store, destination.cluster
     state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
     await store.patch_if(
@@ -351,7 +403,7 @@ async def _print_progress(progress: Progress) -> None:
         click.echo(f"{segments}, {sizes}; {progress.objects_kept} were there already", err=True)
 
 
-def _notes(report: Report, destination: Destination, world: World) -> Iterator[str]:
+def _next_steps(report: Report, destination: Destination, world: World) -> Iterator[str]:
     """Yield what the user must do before the new cluster starts."""
     if destination.layout is None:
         yield f"the Cluster needs spec.replicas of at least {report.brokers}, and this bucket and prefix in spec.tiering"
@@ -367,10 +419,10 @@ def _notes(report: Report, destination: Destination, world: World) -> Iterator[s
         )
 
 
-async def _explain(
+async def _explain_stall(
     error: StalledError, destination: Destination, bucket: BucketChoice, options: RestoreOptions
 ) -> str:
-    """Return a problem with the next step in terms of this command."""
+    """Return the message for a restore that cannot continue: the problem, and what the user can do about it."""
     if error.reason == POINT_UNUSABLE:
         return f"{error.problem}{_newest_target_advice(options)}"
     if error.reason == "Damaged" and error.advice:
@@ -381,7 +433,14 @@ async def _explain(
     if destination.layout is not None:
         new_directory = _unused_directory(destination.layout.path)
         command = shlex.join(
-            ("strandline", "tier", "restore", *_arguments(bucket, options), "--data-dir", str(new_directory))
+            (
+                "strandline",
+                "tier",
+                "restore",
+                *_restore_arguments(bucket, options),
+                "--data-dir",
+                str(new_directory),
+            )
         )
         return f"{problem}. Leave it as it is, and restore into a new directory:\n  {command}"
     if options.as_of:
@@ -423,9 +482,10 @@ def _unused_directory(path: Path) -> Path:
 
 
 async def _removal_command(destination: Destination) -> str:
-    """Return the kubectl commands that empty a destination.
+    """Return a shell command with which the user can empty a destination in Kubernetes. It is only printed.
 
-    They must never delete a Topic while its Cluster exists, because the old cluster would purge the topic.
+    The Cluster is deleted first, and each step runs only if the previous one has succeeded. If a Topic were deleted
+    while its Cluster exists, that cluster would purge the topic, including its objects in the bucket.
     """
     delete = f"kubectl delete --namespace {destination.namespace} --ignore-not-found"
     steps = [f"{delete} --cascade=foreground clusters.strandline.io {destination.cluster}"]
@@ -438,10 +498,10 @@ async def _removal_command(destination: Destination) -> str:
     return " && ".join(steps)
 
 
-def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
-    """Yield the command line of this restore without its destination."""
+def _restore_arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
+    """Yield the options that repeat this restore, without the destination, so that a message can suggest another one."""
     location, choice = bucket.location, options.choice
-    # The default target is `newest`, except with --as-of.
+    # --recovery-target can be left out only for a restore of the newest uploads without --as-of, which is the default.
     names_target = options.as_of or options.target is RecoveryTarget.POINT
     values = (
         ("--bucket", location.name),
