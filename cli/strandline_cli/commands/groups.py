@@ -1,7 +1,13 @@
-"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and shows their lag.
+"""`strandline groups`: lists, describes, configures and deletes consumer groups and share groups.
 
-This module defines the commands. `group_listing` and `group_description` read and print the results of `list` and
-`describe`. The commands `reset` and `requeue` have modules of their own.
+A consumer group stores one committed offset for each partition. A share group consumes a topic like a queue, so it
+stores a start offset and a delivery count for the records in progress. For both types, the *lag* is the number of
+records that the group has yet to consume.
+
+The commands use Kafka's admin API, so they work with any cluster. This module defines `list`, `describe`, `alter` and
+`delete`. The first two leave the reading and printing to `group_listing` and `group_description`. The last two check
+all named groups before they change the first, so that a mistake in one name leaves every group as it was. The commands
+`reset` and `requeue` are defined in `group_reset` and `group_requeue`.
 """
 
 from __future__ import annotations
@@ -69,7 +75,10 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         return
     if summaries:
         print_summaries(summaries, wide=output == WIDE)
-    elif is_permitted_on_cluster(admin, "DESCRIBE"):
+        return
+    # Brokers list all groups only for a user who may describe the cluster. Any other user sees just the groups that it
+    # may describe, so an empty list does not prove that the cluster has none.
+    if is_permitted_on_cluster(admin, "DESCRIBE"):
         click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
     else:
         click.echo(printable(f"no groups that {user_of(target.settings)} may describe"), err=True)
@@ -95,6 +104,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
         descriptions.append(read_description(cluster, group, configs.get(name)))
 
     if output != NAME:
+        # Many groups usually share one reason, such as a missing permission, so each reason gets a single warning.
         for reason, count in Counter(omission_reasons.values()).items():
             warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
     items = [description_json(description) for description in descriptions]
@@ -106,7 +116,11 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
 
 
 def _missing_group(cluster: AllGroups, name: str, config: Mapping[str, str] | None) -> click.ClickException:
-    """Return the error for a group that does not exist. Such a group can already have configs."""
+    """Return the error for a group that does not exist.
+
+    `groups alter` can set configs before a group's first consumer creates the group. If `config` has such entries, the
+    error lists them, so that the user can still check what was set.
+    """
     if config:
         pairs = ", ".join(f"{key}={value}" for key, value in config.items())
         return click.ClickException(
@@ -146,16 +160,20 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
 
 
 def _raise_failures(failures: Mapping[str, object]) -> None:
-    """Raise ClickException with the error of each group, if there are any."""
+    """Raise one ClickException that lists all `failures`, which are errors by group name. Do nothing if there are none."""
     if failures:
         raise click.ClickException("\n".join(f"group {name}: {error}" for name, error in failures.items()))
 
 
 def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed_keys: Sequence[str]) -> None:
-    """Brokers accept the removal of any key, so a misspelled one would go unnoticed."""
+    """Warn about each key that the user removes from a group that does not set it.
+
+    Brokers accept the removal of any key, so a misspelled key would go unnoticed and the intended config would stay.
+    """
     from strandline_cluster.validation.schema import did_you_mean
 
-    # AlterConfigs implies DescribeConfigs.
+    # The caller has just validated the change, which needs the permission AlterConfigs. That permission implies
+    # DescribeConfigs, so no separate check is needed.
     configs, _ = describe_configs(admin, names if removed_keys else (), check_permission=False)
     for name, config in configs.items():
         for key in removed_keys:
@@ -189,7 +207,11 @@ def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
 
 
 def _check_deletable(cluster: AllGroups, selected_groups: Sequence[Group], topic: str | None) -> None:
-    """Raise ClickException if a group has members, or has no offsets in `topic`."""
+    """Raise ClickException if any of the groups still has members.
+
+    `topic` is the value of --topic. If it is given, only the offsets in that topic are to be deleted, so each group
+    must also have offsets there.
+    """
     for group in selected_groups:
         if group.members:
             raise click.ClickException(
@@ -205,6 +227,7 @@ def _check_deletable(cluster: AllGroups, selected_groups: Sequence[Group], topic
 
 
 def _warn_about_deletion(selected_groups: Sequence[Group]) -> None:
+    """Tell the user where consumers will start afterwards. Each type of group has its own setting for that."""
     if any(group.type != SHARE for group in selected_groups):
         warn("committed offsets are deleted permanently; consumers then start according to auto.offset.reset")
     if any(group.type == SHARE for group in selected_groups):
@@ -215,6 +238,7 @@ def _warn_about_deletion(selected_groups: Sequence[Group]) -> None:
 
 
 def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:
+    """Delete groups and print each success. Raises ClickException for the failures, after all groups were tried."""
     failures = {}
     for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
         try:

@@ -1,6 +1,22 @@
-"""`strandline status`, `brokers` and `clusters`: kubectl's view of the embedded store.
+"""`strandline status`, `brokers` and `clusters`: show the state of a cluster without changing it.
 
-With `--server`, they show what a Kafka client can see.
+The commands have two sources of information:
+
+- A *local* cluster is one that `strandline dev` runs in a data directory. Its *store* is an SQLite file with the
+  objects that the Kubernetes API server would otherwise hold. The commands read that file, so they work even while the
+  cluster is stopped.
+- A *remote* cluster is named with --server. `status` and `brokers` then show only what a Kafka client can see.
+
+These kinds of objects in the store matter here:
+
+    Cluster        the desired brokers and settings, and a status with the cluster's health
+    ClusterState   the cluster's internal state, such as the brokers that are being removed
+    Lease          one for each broker, which renews it while it runs and reports its addresses there
+    Topic          the declaration of a topic
+    PartitionSet   the leaders and replicas of a range of a topic's partitions; also called a *slice* of the topic
+    Rebalance      a request to move replicas between brokers, and its progress
+
+Other command modules use `with_store` and `read_slices` to read the store, and `describe_objects` to print its objects.
 """
 
 from __future__ import annotations
@@ -60,11 +76,12 @@ from strandline_cluster.wording import plural
 
 T = TypeVar("T")
 Command = Callable[..., Any]
-_MAX_REASSIGNMENTS = 20
+_MAX_PRINTED_REASSIGNMENTS = 20
+"""The text of `status` lists this many moving partitions and only counts the rest. The JSON output has all of them."""
 
 
 def store_options(command: Command) -> Command:
-    """Add the options of every command that reads the store."""
+    """Add --data-dir and --output to a command that works only with a local cluster."""
     command = click.option(
         "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
     )(command)
@@ -87,17 +104,24 @@ class _StoredStatus:
     """The health of a local cluster, as its store reports it."""
 
     is_running: bool
+    """Whether `strandline dev` is running. If it is not, the other fields describe the last state before it stopped."""
     cluster: Object
     brokers: list[summary.Row]
-    """The cells for `summary.BROKER_COLUMNS`."""
+    """One table row for each broker, with the cells for `summary.BROKER_COLUMNS`."""
     topic_count: int
+    """The number of declared topics. It includes those of tenants, whose Topic objects are in other namespaces."""
     slices: Sequence[PartitionSet]
+    """The PartitionSets of all topics."""
     without_topic_object: Sequence[str]
+    """The topics that clients can use, but that no Topic object declares. Internal topics are not included."""
     deleted_topics: Sequence[str]
-    """The topics that are hidden from clients, but not purged yet."""
+    """The deleted topics whose grace period has not ended. Clients cannot see them, but their records still exist."""
     rebalance_lines: Sequence[str]
+    """The progress of each Rebalance that is being planned or executed."""
     reassignment_lines: Sequence[str]
+    """One line for each partition whose replicas are moving."""
     problem_lines: Sequence[str]
+    """The problems that the Cluster, the Topics and the other declared objects report in their status."""
 
     @property
     def cluster_name(self) -> str:
@@ -120,12 +144,13 @@ class _StoredStatus:
 
 def _show_stored_status(data_dir: Path, output: str) -> None:
     health = with_store(data_dir, lambda store: _read_status(store, DataDir(data_dir)))
-    if not print_object(output, health.to_json(), [f"cluster/{health.cluster_name}"]):
+    is_printed = print_object(output, health.to_json(), [f"cluster/{health.cluster_name}"])
+    if not is_printed:
         _print_status(health)
 
 
 async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
-    cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
+    cluster = await _get_or_fail(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
     topic_objects, _ = await store.list(TOPIC)
     slices = await read_slices(store)
     lease_objects, _ = await store.list(LEASE)
@@ -159,7 +184,11 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
 
 
 async def _read_other_declared_objects(store: SqliteStore) -> list[Object]:
-    """Return the objects whose problems `status` reports, besides the Cluster and the Topics of its namespace."""
+    """Return the objects whose problems `status` reports, apart from the Cluster and the Topics of its namespace.
+
+    A kind is *declared* if users write its objects, as they do with a User or a Rebalance. The result also has the
+    objects of other namespaces.
+    """
     declared = []
     for kind, info in KINDS.items():
         if not info.declared or kind in (CLUSTER, TOPIC):
@@ -167,7 +196,7 @@ async def _read_other_declared_objects(store: SqliteStore) -> list[Object]:
         objects, _ = await store.list(kind)
         for obj in objects:
             ready = summary.condition(obj.get("status") or {}, "Ready")
-            # A Rebalance that is merely running has a line of its own.
+            # A running Rebalance is not Ready, but that is no problem. `status` shows its progress separately.
             if ready.get("reason") != Reason.REBALANCING:
                 declared.append(obj)
     return [*declared, *await namespaced_objects(store)]
@@ -200,22 +229,28 @@ def _print_status(health: _StoredStatus) -> None:
         click.echo(printable(line))
     for line in health.rebalance_lines:
         click.echo(line)
-    for line in health.reassignment_lines[:_MAX_REASSIGNMENTS]:
+    for line in health.reassignment_lines[:_MAX_PRINTED_REASSIGNMENTS]:
         click.echo(f"reassigning {line}")
-    unlisted_count = len(health.reassignment_lines) - _MAX_REASSIGNMENTS
+    unlisted_count = len(health.reassignment_lines) - _MAX_PRINTED_REASSIGNMENTS
     if unlisted_count > 0:
         click.echo(f"and {unlisted_count} more (strandline status -o json shows all)")
 
 
 @dataclass(frozen=True, slots=True)
 class _RemoteStatus:
-    """What a Kafka client can see of a cluster. Only `under_replicated` and `offline` include the internal topics."""
+    """What a Kafka client can see of a cluster's health.
+
+    `topic_count` and `partition_count` leave out internal topics such as `__consumer_offsets`, because the user did not
+    create them. The two counts of unhealthy partitions include them.
+    """
 
     brokers: list[_Broker]
     topic_count: int
     partition_count: int
     under_replicated: int
+    """The number of partitions that have a replica outside the ISR."""
     offline: int
+    """The number of partitions without a leader."""
 
     def to_json(self) -> Object:
         return {
@@ -256,19 +291,29 @@ def _read_remote_status(target: Target) -> _RemoteStatus:
 def _broker_row(
     layout: DataDir, lease: BrokerLease, leads: Mapping[int, int], *, supervised: bool, mark: str
 ) -> summary.Row:
-    process = layout.pid_file(lease.broker_id).exists() and not _has_expired(lease)
-    led = leads.get(lease.broker_id, 0)
-    return summary.broker_row(lease, led, supervised=supervised, process=process, mark=mark)
+    """Return the cells of a local broker for `summary.BROKER_COLUMNS`.
+
+    `leads` has the number of partitions that each broker leads. `supervised` is whether `strandline dev` is running.
+    `mark` is "cordoned", "drained" or "leaving" for a broker that gets no new partitions, and is otherwise empty.
+    """
+    # A broker that crashes cannot update its Lease, which then still reports that the broker runs.
+    is_alive = layout.pid_file(lease.broker_id).exists() and not _has_expired(lease)
+    led_count = leads.get(lease.broker_id, 0)
+    return summary.broker_row(lease, led_count, supervised=supervised, process=is_alive, mark=mark)
 
 
 def _has_expired(lease: BrokerLease) -> bool:
-    """Return whether a broker has stopped renewing its Lease. A local broker has the same clock as this command."""
+    """Return whether a broker has stopped renewing its Lease.
+
+    A local broker runs on the same machine as this command, so its renewal time can be compared with the local clock.
+    """
     if not lease.renew_time:
         return False
     return time.time_ns() // 1_000_000 > parse_time_ms(lease.renew_time) + lease.lease_duration_ms
 
 
 async def _read_state(store: SqliteStore, cluster: Object) -> ClusterState | None:
+    """Return the ClusterState that belongs to a Cluster, or None if it has not been created yet."""
     objects, _ = await store.list(CLUSTER_STATE)
     states = [ClusterState.from_object(obj) for obj in objects]
     return next((state for state in states if state.cluster == cluster["metadata"]["name"]), None)
@@ -356,13 +401,16 @@ def _find_brokers(names: Sequence[str], target: Target) -> list[_Broker]:
 
 
 async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
+    """Return the brokers of a local cluster, sorted by id. The JSON document of each broker is its Lease."""
     leads = summary.leads(await read_slices(store))
-    cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
+    cluster = await _get_or_fail(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
     marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
     columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
     lease_objects, _ = await store.list(LEASE)
     stored_brokers = []
     for obj in lease_objects:
+        # Each object is parsed separately to keep it paired with its result. A Lease that is not a broker's gives no
+        # result.
         for lease in summary.read_leases([obj]):
             mark = marks.get(lease.broker_id, "")
             row = _broker_row(layout, lease, leads, supervised=layout.in_use(), mark=mark)
@@ -372,6 +420,7 @@ async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
 
 
 def _remote_brokers(target: Target) -> list[_Broker]:
+    """Return the brokers that a remote cluster reports to Kafka clients, sorted by id."""
     admin = target.admin()
     cluster = result_of(admin.describe_cluster(request_timeout=TIMEOUT_S))
     led_partitions: Counter[int] = Counter()
@@ -413,8 +462,9 @@ def list_clusters(names: Sequence[str], output: str, data_dir: Path) -> None:
 
     async def show(store: SqliteStore) -> None:
         name = names[0] if names else await store.cluster_name(CLUSTER_NAME)
-        obj = await _get(store, CLUSTER, name)
-        if not print_object(output, listed([obj], one=bool(names)), [f"cluster/{name}"]):
+        obj = await _get_or_fail(store, CLUSTER, name)
+        is_printed = print_object(output, listed([obj], one=bool(names)), [f"cluster/{name}"])
+        if not is_printed:
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.object_table(CLUSTER, [(name, obj)], now_ms, wide=output == WIDE)
             click.echo(format_table(columns, with_current_readiness(data_dir, columns, rows)))
@@ -429,7 +479,7 @@ def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
     """Show the details of the cluster."""
 
     async def show(store: SqliteStore) -> None:
-        obj = await _get(store, CLUSTER, name or await store.cluster_name(CLUSTER_NAME))
+        obj = await _get_or_fail(store, CLUSTER, name or await store.cluster_name(CLUSTER_NAME))
         describe_objects([Description(obj)], output)
 
     with_store(data_dir, show)
@@ -437,11 +487,13 @@ def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """A stored object. A Topic that has partitions comes with their PartitionSets and with what its brokers report."""
+    """Everything that `describe` shows about one object in the store."""
 
     object: Object
     slices: Sequence[PartitionSet] = ()
+    """The PartitionSets of a Topic. Empty for other kinds, and for a Topic whose partitions do not exist."""
     contents: TopicContents = field(default_factory=TopicContents)
+    """What the running brokers report about the topic, such as its offsets and consumers. Empty if they were not asked."""
 
     @property
     def resource_name(self) -> str:
@@ -462,7 +514,11 @@ class Description:
 
 
 def describe_objects(descriptions: Sequence[Description], output: str) -> None:
-    """Print the details of objects."""
+    """Print the details of objects in the format `output`.
+
+    As text, an object appears as YAML, followed by its conditions. A Topic with partitions shows a table of those
+    instead, and adds the YAML only with `-o wide`.
+    """
     items = [description.to_json() for description in descriptions]
     names = (description.resource_name for description in descriptions)
     if print_object(output, listed(items, one=len(items) == 1), names):
@@ -477,6 +533,7 @@ def describe_objects(descriptions: Sequence[Description], output: str) -> None:
 
 
 def _print_partitions(slices: Sequence[PartitionSet], contents: TopicContents) -> None:
+    """Print a topic's table, which joins each partition's replicas from the store with its offsets from the brokers."""
     rows = {}
     # The state is free text, so its column stays last.
     for number, *replica_cells, state in summary.partition_rows(slices):
@@ -488,6 +545,7 @@ def _print_partitions(slices: Sequence[PartitionSet], contents: TopicContents) -
 
 
 def _describe_object(obj: Object, slices: Sequence[PartitionSet], *, with_yaml: bool) -> None:
+    """Print an object as YAML or as a one-line summary, then its conditions, and then the configuration of a topic."""
     metadata = obj["metadata"]
     reported = obj.get("status") or {}
     document = {
@@ -509,6 +567,7 @@ def _describe_object(obj: Object, slices: Sequence[PartitionSet], *, with_yaml: 
     for entry in reported.get("conditions") or ():
         line = f"{entry['type']}={entry['status']} {entry['reason']}: {entry['message']}"
         click.echo(printable(line.rstrip(": ")))
+    # The first slice is authoritative for the configuration of the whole topic.
     if slices and not slices[0].config:
         click.echo("all settings have Kafka's defaults")
     elif slices:
@@ -523,7 +582,11 @@ def _describe_object(obj: Object, slices: Sequence[PartitionSet], *, with_yaml: 
 def with_current_readiness(
     data_dir: Path, columns: Sequence[str], rows: Sequence[summary.Row]
 ) -> list[summary.Row]:
-    """Replace READY and REASON in a table if the cluster is stopped, because the stored status is then outdated."""
+    """Return the rows of a table of objects, corrected for a cluster that is stopped.
+
+    Nothing updates the objects after `strandline dev` has stopped, so they may still claim to be ready. In that case,
+    the column READY becomes False and the column REASON says why.
+    """
     if DataDir(data_dir).in_use() or "READY" not in columns:
         return list(rows)
     return [_as_stopped(columns, row) for row in rows]
@@ -543,7 +606,10 @@ def _as_stopped(columns: Sequence[str], row: summary.Row) -> summary.Row:
 
 
 def with_store(data_dir: Path, work: Callable[[SqliteStore], Coroutine[Any, Any, T]]) -> T:
-    """Run a function with a cluster's store, and return its result. Raises ClickException if there is no store."""
+    """Open a local cluster's store, run `work` with it in a new event loop, and return the result.
+
+    This lets a synchronous click command use the asynchronous store. Raises ClickException if `data_dir` has no store.
+    """
 
     async def run() -> T:
         async with open_store(data_dir) as store:
@@ -552,7 +618,7 @@ def with_store(data_dir: Path, work: Callable[[SqliteStore], Coroutine[Any, Any,
     return asyncio.run(run())
 
 
-async def _get(store: SqliteStore, kind: str, name: str) -> Object:
+async def _get_or_fail(store: SqliteStore, kind: str, name: str) -> Object:
     try:
         return await store.get(kind, name)
     except NotFound:
@@ -561,7 +627,7 @@ async def _get(store: SqliteStore, kind: str, name: str) -> Object:
 
 
 async def read_slices(store: SqliteStore) -> list[PartitionSet]:
-    """Read all PartitionSets. A malformed one is reported and skipped."""
+    """Return the PartitionSets of all topics. A malformed one is named on standard error and left out."""
     objects, _ = await store.list(PARTITION_SET)
     slices = []
     for obj in objects:

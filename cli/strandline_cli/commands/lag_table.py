@@ -1,7 +1,15 @@
-"""Prints the tables that show a lag, with the lost and the skipped records beside it.
+"""Prints the tables that show a group's lag, together with the records that the group has missed.
 
-A record is *lost* to a group if it was deleted before the group read it. It is *skipped* if it still existed when the
-group's consumers jumped over it. A count of None is unknown.
+A lag of 0 does not prove that a group has read everything, because it can miss records in two ways:
+
+- A record is *lost* to a group if it was deleted, for example by retention, before the group read it.
+- A record is *skipped* if it still existed when the group's consumers jumped over it.
+
+For example, a group is at offset 100 when retention deletes everything below 150 from a partition that ends at 200. A
+consumer with auto.offset.reset=latest then continues at 200. The lag is 0, but 50 records are lost and 50 are skipped.
+Only the skipped records can be recovered, by resetting the group to 150.
+
+`groups list`, `groups describe` and `describe TOPIC` all print their lag through this module.
 """
 
 from __future__ import annotations
@@ -15,7 +23,7 @@ import click
 from strandline_cli.client.positions import Partition
 from strandline_cli.output import plural, print_table, printable, warn
 
-_SKIPPED: Final = (
+_SKIPPED_EXPLANATION: Final = (
     "SKIPPED counts existing records that a consumer jumped over, as auto.offset.reset=latest does"
 )
 
@@ -26,7 +34,12 @@ def print_with_losses(
     losses: Sequence[int | None],
     skipped: Sequence[int | None] = (),
 ) -> None:
-    """Print a table. If a row has lost or skipped records, add them as the last columns, so that no other column moves."""
+    """Print a table that has a column LAG, and explain any missed records on standard error.
+
+    `losses` and `skipped` have one count for each row, or None where the count is unknown. `skipped` may be empty if
+    the caller has no such counts. The columns LOST and SKIPPED appear only if there is something to report. They come
+    last, so that the other columns keep their positions.
+    """
     has_skipped = any(skipped)
     if has_skipped:
         print_table((*columns, "LOST", "SKIPPED"), _with_column(_with_column(rows, losses), skipped))
@@ -40,8 +53,10 @@ def print_with_losses(
             "LOST counts records that were deleted before the group read them; check the retention of its topics"
         )
     if has_skipped:
+        # A table with one row for each group is a summary. The commands that recover the records are printed only by
+        # the description of a group.
         next_step = "; to recover them, see: strandline groups describe GROUP" if "GROUP" in columns else ""
-        warn(_SKIPPED + next_step)
+        warn(_SKIPPED_EXPLANATION + next_step)
 
 
 def _with_column(rows: Sequence[Sequence[Any]], counts: Sequence[int | None]) -> list[Sequence[Any]]:
@@ -51,6 +66,7 @@ def _with_column(rows: Sequence[Sequence[Any]], counts: Sequence[int | None]) ->
 def _warn_about_unknown_losses(
     columns: Sequence[str], rows: Sequence[Sequence[Any]], losses: Sequence[int | None]
 ) -> None:
+    """Warn if some counts are unknown, because a table without the column LOST suggests that nothing was lost."""
     lag_index = columns.index("LAG")
     unknown_count = 0
     for row, lost in zip(rows, losses, strict=True):
@@ -65,7 +81,10 @@ def _warn_about_unknown_losses(
 
 
 def print_recovery(group: str, offsets: Mapping[Partition, int]) -> None:
-    """Print the resets that recover a group's skipped records, on standard error."""
+    """Print the commands with which a group can read its skipped records, on standard error.
+
+    `offsets` has the offset to return to for each partition with skipped records. If it is empty, nothing is printed.
+    """
     if not offsets:
         return
     warn(

@@ -1,4 +1,15 @@
-"""The warnings and the prompt of the commands that delete records. All of them go to standard error."""
+"""Shows the user which records a command is about to delete, and asks for confirmation.
+
+Deleting a topic is not the only way to lose records. A shorter retention, for example, deletes them too. The commands
+that make such changes, including `apply`, `topics alter` and `topics delete`, therefore take two steps first:
+
+1. `preview_changes` or `preview_deletion` finds the *hazards*, which are the ways in which the change can affect a
+   topic's existing records. It asks the brokers how many records each hazard affects, and prints each result as a
+   warning. Such a result is a `Loss`.
+2. `confirm_losses` takes those results and prompts the user, unless no record is affected.
+
+All output goes to standard error, so that it does not mix with the command's result.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +27,8 @@ from strandline_cli.text import is_interactive, note, warn
 from strandline_cli.topic_losses import Cause, Hazard, Loss, TopicChange, hazards_of
 
 
-def _preview(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
+def _count_and_warn(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
+    """Ask the brokers how many records the hazards affect, print a warning for each loss, and return the losses."""
     progress = ProgressLine()
     if hazards and progress.is_enabled:
         progress.show("counting records")
@@ -28,15 +40,18 @@ def _preview(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
 
 
 def preview_changes(target: Target, changes: Iterable[TopicChange]) -> list[Loss]:
-    """Print and return the records that changes of settings or partitions affect."""
-    return _preview(target, [hazard for change in changes for hazard in hazards_of(change)])
+    """Warn about the records that new settings or partition counts affect. Return the losses for `confirm_losses`."""
+    return _count_and_warn(target, [hazard for change in changes for hazard in hazards_of(change)])
 
 
 def preview_deletion(target: Target, names: Sequence[str]) -> list[Loss]:
-    """Print the records and group offsets that are deleted with topics, and return the losses of records."""
-    losses = _preview(target, [Hazard(name, Cause.DELETION) for name in names])
+    """Warn about the records and group offsets that would be deleted together with the named topics.
+
+    Return the losses for `confirm_losses`. They cover only the records, so group offsets alone cause no prompt.
+    """
+    losses = _count_and_warn(target, [Hazard(name, Cause.DELETION) for name in names])
     if names:
-        _print_offsets(read_group_offsets(target, names), current_cluster_options(target))
+        _warn_about_group_offsets(read_group_offsets(target, names), current_cluster_options(target))
     return losses
 
 
@@ -49,13 +64,19 @@ def _reset_commands(group: str, offsets: Mapping[Partition, int], options: Clust
         yield reset_command(group, topic, numbers, offset, options)
 
 
-def _print_offsets(group_offsets: GroupOffsets, options: ClusterOptions) -> None:
+def _warn_about_group_offsets(group_offsets: GroupOffsets, options: ClusterOptions) -> None:
+    """Print the offsets that groups are about to lose, and the commands that set these offsets again.
+
+    `undelete` brings back a deleted topic's records, but not its committed offsets. This output is therefore the user's
+    only copy of them.
+    """
     for group, offsets in sorted(group_offsets.by_group.items()):
         listed = ", ".join(
             f"{topic}-{number} at {offset}" for (topic, number), offset in sorted(offsets.items())
         )
         warn(f"group {group} loses its offsets, which an undelete does not restore: {listed}")
     if group_offsets.by_group:
+        # The printed commands leave out some of the connection options, so the user is told to add them.
         additions = f", with your {', '.join(options.omitted)}" if options.omitted else ""
         note(f"keep these commands; after an undelete, run them before the consumers start{additions}:")
         for group, offsets in sorted(group_offsets.by_group.items()):
@@ -66,9 +87,13 @@ def _print_offsets(group_offsets: GroupOffsets, options: ClusterOptions) -> None
 
 
 def confirm_losses(losses: Iterable[Loss], question: str, *, yes: bool) -> bool:
-    """Prompt on a terminal if records may be affected, unless `yes` is set. Raises Abort.
+    """Ask `question` if records may be affected. Raises Abort if the user declines.
 
-    Return whether the user has confirmed the change, with `yes` or at the prompt.
+    There is no prompt with `yes`, without a terminal, or if all losses are known to be harmless. Whenever this function
+    returns, the command may continue.
+
+    The result is True only if the user has explicitly agreed, with `yes` or at the prompt. `apply` needs that
+    distinction, because a shorter retention that was not confirmed first waits for a grace period.
     """
     if yes:
         return True

@@ -1,10 +1,18 @@
-"""`strandline mirror`: copies topics from another cluster with the same offsets, and promotes them.
+"""`strandline mirror`: copies topics from another cluster with the same offsets, so that applications can move over.
 
-A mirrored topic is read-only in the target cluster. Its *promotion* ends the copying and makes it writable. The commands
-store a request for that, and a *copier* (`strandline_cli.mirror.copier`) carries it out.
+A Mirror manifest selects topics in the *source* cluster. A *copier* (`strandline_cli.mirror.copier`) copies them into
+the *target*, a Strandline cluster, where they are read-only for other clients. The *promotion* of a topic ends the
+copying and makes the topic writable. A migration uses the commands in this order:
 
-With --filename and --source, each command creates a copier of its own. With --name, `status` and `promote` instead use a
-Mirror on Kubernetes (`mirror_resource`), whose pod runs the copier.
+1. `plan` shows what would be copied.
+2. `run` runs a copier until it is interrupted.
+3. `status` shows how far the target lags.
+4. `promote` stores a *promotion request* in the target. A copier finds the request, and promotes the topics once the
+   source is idle and everything is copied. A *forced* promotion does not wait, and gives up what is not copied.
+
+The commands never talk to the process of `run`. With --filename and --source, each command creates a copier of its own,
+which learns the mirror's state from the two clusters. With --name, `status` and `promote` instead use a Mirror on
+Kubernetes, whose pod runs the copier. `mirror_resource` implements that case.
 """
 
 from __future__ import annotations
@@ -54,21 +62,25 @@ from strandline_cluster.validation.quantity import size as format_bytes
 
 T = TypeVar("T")
 logger = logging.getLogger("strandline_cli.mirror")
-_POLL_S: Final = 0.25
+_PROMOTION_POLL_S: Final = 0.25
+"""How often `promote --wait` checks whether the topics are promoted."""
 _REPORT_S: Final = 2.0
-_PROGRESS_S: Final = 60.0
+"""How often `run` reloads the manifest and logs new problems. `promote --wait` explains a delay after the same time."""
+_PROGRESS_LOG_INTERVAL_S: Final = 60.0
 _FORCE_TIMEOUT_S: Final = 120
+"""How long `promote --force` waits for the promotion, unless --timeout is given."""
 
 
 @dataclass(frozen=True)
-class _Arguments:
-    """The manifest and the two clusters."""
+class _LocalMirror:
+    """A mirror whose copier runs in this process, as --filename, --source and the connection options describe it."""
 
     file: Path
+    """The Mirror manifest. `manifest` and `spec` read it on every call, so that `run` notices changes."""
     source: Callable[[], Endpoint]
     """Loads the source's settings. Each call reads the properties file again, because it may have changed."""
     target: Callable[[], Endpoint]
-    """The same for the target."""
+    """Loads the target's settings in the same way. Its addresses stay those that the command started with."""
 
     def manifest(self) -> Any:
         return read_manifest(self.file, "Mirror")
@@ -79,8 +91,11 @@ class _Arguments:
         except SpecError as error:
             raise click.ClickException(f"{self.file}: {error}") from None
 
-    def call(self, work: Callable[[Copier], Awaitable[T]]) -> T:
-        """Run a coroutine function with a new copier."""
+    def with_copier(self, work: Callable[[Copier], Awaitable[T]]) -> T:
+        """Create a copier, run `work` with it in a new event loop, and return the result.
+
+        The copier is not started, so it copies nothing unless `work` runs it. A failed request raises ClickException.
+        """
         spec = self.spec()
 
         async def main() -> T:
@@ -94,7 +109,11 @@ class _Arguments:
 
 
 def _mirror_options(command: Command) -> Command:
-    """Add the options that name the manifest and the two clusters, and pass them as `arguments`."""
+    """Add the options that name the manifest and the two clusters, and pass the chosen mirror as `arguments`.
+
+    The value is normally a `_LocalMirror`. A command that also has `_resource_options` gets a `MirrorResource` instead
+    if the user gave --name. For a local mirror, the settings of both clusters are validated before the command runs.
+    """
 
     @click.option("-f", "--filename", type=click.Path(path_type=Path), help="The Mirror manifest.")
     @click.option(
@@ -106,6 +125,7 @@ def _mirror_options(command: Command) -> Command:
     @functools.wraps(command)
     def run(filename: Path | None, source: str | None, target: Target, **options: Any) -> Any:
         context = click.get_current_context()
+        # `options` has the key "name" only for a command with `_resource_options`. Only then may the error suggest it.
         alternative = ", or only --name for a Mirror on Kubernetes" if "name" in options else ""
         name = options.pop("name", None)
         namespace = options.pop("namespace", None)
@@ -113,6 +133,7 @@ def _mirror_options(command: Command) -> Command:
             return command(arguments=MirrorResource(name, namespace), **options)
         if name or namespace or filename is None or not source:
             raise click.UsageError(f"pass --filename and --source{alternative}")
+        # --source is an address if it ends with a port, unless a file has that very name.
         is_address = re.search(r":[0-9]+$", source) is not None and not Path(source).exists()
 
         def load_source() -> Endpoint:
@@ -129,14 +150,14 @@ def _mirror_options(command: Command) -> Command:
             except click.UsageError as error:
                 raise CommandError(error.message) from None
 
-        arguments = _Arguments(filename, load_source, load_target)
+        arguments = _LocalMirror(filename, load_source, load_target)
         return command(arguments=arguments, **options)
 
     return run
 
 
 def _resource_options(command: Command) -> Command:
-    """Add the options with which `_mirror_options` passes a Mirror on Kubernetes instead."""
+    """Add --name and --namespace, which select a Mirror on Kubernetes. `_mirror_options` must be applied below it."""
     name = click.option("--name", help="A Mirror on Kubernetes, instead of --filename and --source.")
     namespace = click.option(
         "-n", "--namespace", help="Its namespace.  [default: that of the kubeconfig's context]"
@@ -161,16 +182,18 @@ mirror.add_command(serve)
 )
 @output_option
 @_mirror_options
-def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
+def plan(topic_manifests: bool, output: str, arguments: _LocalMirror) -> None:
     """Show what a mirror would copy and skip, which permissions it lacks and where it would stall. This changes nothing."""
-    mirror_plan = arguments.call(make_plan)
+    mirror_plan = arguments.with_copier(make_plan)
     if topic_manifests:
         cluster_ref = arguments.manifest()["spec"].get("clusterRef")
         click.echo(
             "\n---\n".join(to_yaml(_topic_manifest(topic, cluster_ref)) for topic in mirror_plan.topics)
         )
-    elif not print_object(output, mirror_plan.to_json(), (topic.name for topic in mirror_plan.topics)):
-        _print_plan(mirror_plan, wide=output == WIDE)
+    else:
+        is_printed = print_object(output, mirror_plan.to_json(), (topic.name for topic in mirror_plan.topics))
+        if not is_printed:
+            _print_plan(mirror_plan, wide=output == WIDE)
     for warning in mirror_plan.warnings:
         warn(warning)
     if mirror_plan.problems:
@@ -182,12 +205,14 @@ def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
 
 
 def _topic_manifest(topic: PlannedTopic, cluster_ref: object) -> dict[str, Any]:
+    """Return a Topic manifest that declares a mirrored topic, for users who keep their topics in Git."""
     from strandline_cluster.model.names import topic_object_name
 
     name = topic_object_name(topic.name)
     spec: dict[str, Any] = {}
     if cluster_ref:
         spec["clusterRef"] = cluster_ref
+    # Kafka allows names that Kubernetes does not. The object then has another name, and its spec has the real one.
     if name != topic.name:
         spec["topicName"] = topic.name
     spec["partitions"] = topic.partitions
@@ -227,7 +252,7 @@ def _print_plan(mirror_plan: Plan, *, wide: bool) -> None:
 
 @mirror.command()
 @_mirror_options
-def run(arguments: _Arguments) -> None:
+def run(arguments: _LocalMirror) -> None:
     """Copy until interrupted. Changes to the manifest and to the properties files take effect while it runs."""
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
@@ -244,11 +269,14 @@ def run(arguments: _Arguments) -> None:
             for task in tasks:
                 task.cancel()
 
-    arguments.call(main)
+    arguments.with_copier(main)
 
 
-async def _supervise(copier: Copier, arguments: _Arguments) -> None:
-    """Apply changes of the manifest, and log new problems and the progress."""
+async def _supervise(copier: Copier, arguments: _LocalMirror) -> None:
+    """Keep a running copier in step with its manifest, and log its problems and progress, until cancelled.
+
+    An invalid manifest does not stop the copier. The previous one stays in effect, and the error is logged once.
+    """
     progress_log = _ProgressLog()
     last_manifest_error = ""
     while True:
@@ -281,6 +309,11 @@ class _ProgressLog:
         self._next_progress_at = 0.0
 
     def update(self, mirror_status: MirrorStatus, problems: Iterable[Problem], *, is_ready: bool) -> None:
+        """Log what has changed since the previous call.
+
+        `is_ready` is whether the copier has tried both clusters. Before that, its status is incomplete, so no progress
+        is logged.
+        """
         messages = {}
         for problem in problems:
             subject, _, _ = problem.message.partition(":")
@@ -289,7 +322,7 @@ class _ProgressLog:
             logger.warning("%s: %s", key.reason, printable(messages[key]))
         has_recovered = bool(self._logged_problems) and not messages
         if is_ready and (time.monotonic() >= self._next_progress_at or has_recovered):
-            self._next_progress_at = time.monotonic() + _PROGRESS_S
+            self._next_progress_at = time.monotonic() + _PROGRESS_LOG_INTERVAL_S
             logger.info(
                 "%s, lag %s, %s copied, %s",
                 plural(len(mirror_status.topics), "topic"),
@@ -304,17 +337,23 @@ class _ProgressLog:
 @output_option
 @_resource_options
 @_mirror_options
-def status(output: str, arguments: _Arguments | MirrorResource) -> None:
+def status(output: str, arguments: _LocalMirror | MirrorResource) -> None:
     """Show the lag, the problems, the differences, and what blocks a promotion. -o wide lists every partition."""
     if isinstance(arguments, MirrorResource):
         arguments.show(output)
         return
-    mirror_status = arguments.call(_inspect)
-    if not print_object(output, mirror_status.to_json(), (topic.name for topic in mirror_status.topics)):
+    mirror_status = arguments.with_copier(_inspect)
+    is_printed = print_object(output, mirror_status.to_json(), (topic.name for topic in mirror_status.topics))
+    if not is_printed:
         click.echo(report.render(mirror_status.to_json(), partitions=output == WIDE))
 
 
 async def _inspect(copier: Copier) -> MirrorStatus:
+    """Read the mirror's status from both clusters, without copying.
+
+    Raises ClickException if the target or its promotion requests cannot be read. Other problems, such as an unavailable
+    source, are part of the status.
+    """
     mirror_status = await copier.inspect()
     problem = copier.mirror.problem("target") or copier.mirror.problem("promotions")
     if problem:
@@ -340,7 +379,7 @@ def promote(
     force: bool,
     cancel: bool,
     yes: bool,
-    arguments: _Arguments | MirrorResource,
+    arguments: _LocalMirror | MirrorResource,
 ) -> None:
     """Make mirrored topics writable, once the source has been idle for 10 s and everything is copied.
 
@@ -361,35 +400,50 @@ def promote(
         else:
             arguments.promote(names, force=force, yes=yes, wait=should_wait, timeout_s=timeout_s)
     elif cancel:
-        cancelled_names = arguments.call(lambda copier: _cancel_requests(copier, names))
+        cancelled_names = arguments.with_copier(lambda copier: _cancel_requests(copier, names))
         click.echo(f"promotion of {plural(len(cancelled_names), 'topic')} cancelled")
     else:
         _promote(arguments, names, force=force, yes=yes, wait=should_wait, timeout_s=timeout_s)
 
 
 def _promote(
-    arguments: _Arguments, names: Sequence[str], *, force: bool, yes: bool, wait: bool, timeout_s: int | None
+    arguments: _LocalMirror,
+    names: Sequence[str],
+    *,
+    force: bool,
+    yes: bool,
+    wait: bool,
+    timeout_s: int | None,
 ) -> None:
+    """Request the promotion of topics of a local mirror. With `force`, show the losses and ask for confirmation first."""
     if force:
-        losses = arguments.call(lambda copier: _forced_losses(copier, names))
+        losses = arguments.with_copier(lambda copier: _forced_losses(copier, names))
         lines = [f"  {printable(text)}" for text in losses]
         click.echo("\n".join(["A forced promotion gives up:", *lines]), err=True)
         confirm("Promote?", yes=yes)
-    selected_names = arguments.call(lambda copier: _store_requests(copier, names, force=force))
+    selected_names = arguments.with_copier(lambda copier: _store_requests(copier, names, force=force))
     if not wait:
         click.echo(
             f"promotion of {plural(len(selected_names), 'topic')} requested; follow it with: strandline mirror status"
         )
         return
-    promoted_topics = arguments.call(lambda copier: _wait(copier, selected_names, timeout_s))
+    promoted_topics = arguments.with_copier(lambda copier: _wait(copier, selected_names, timeout_s))
     for topic in promoted_topics:
         click.echo(printable(f"topic {topic.name} promoted"))
         for text in topic.given_up:
             click.echo(printable(f"  {text}"))
 
 
-def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic, Selector]:
-    """Return the request for each named topic. A name that no topic has is a prefix."""
+def _select_topics(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic, Selector]:
+    """Return the topics that `names` select, each with the promotion request to store for it.
+
+    A name selects the topic of that name if there is one, and otherwise all topics with that prefix. Empty `names`
+    select all topics.
+
+    A topic whose copying has not begun cannot be promoted, and normally raises ClickException. With `force`, such a
+    topic is left out with a warning, provided that the target has no mirrored topic of that name and that the same name
+    selects another topic that can be promoted.
+    """
     topics = copier.mirror.topics
     requests = {}
     selected_names = names or [""]  # The empty prefix matches every topic.
@@ -401,6 +455,7 @@ def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic,
             raise click.ClickException(
                 f"the mirror has no topic {name}; list them with: strandline mirror status"
             )
+        # A topic has `partitions` only after the copier has loaded the positions up to which they are copied.
         has_copied_topic = any(topic.partitions for topic in matching)
         for topic in matching:
             if topic.partitions:
@@ -413,6 +468,7 @@ def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic,
 
 
 def _why_not_copied(topic: Topic) -> str:
+    """Return the first problem that keeps a topic from being copied, or else the advice to start a copier."""
     for tracked in (topic.mismatch, *topic.step_problems.values()):
         if tracked.problem:
             return tracked.problem.message
@@ -422,7 +478,7 @@ def _why_not_copied(topic: Topic) -> str:
 async def _forced_losses(copier: Copier, names: Sequence[str]) -> list[str]:
     """Return a sentence for each thing that a forced promotion of these topics would give up."""
     mirror_status = await _inspect(copier)
-    selected_names = {topic.name for topic in _select(copier, names, force=True) if not topic.promoted}
+    selected_names = {topic.name for topic in _select_topics(copier, names, force=True) if not topic.promoted}
     losses: list[str] = []
     for topic in mirror_status.topics:
         if topic.name in selected_names:
@@ -441,7 +497,7 @@ async def _discover(copier: Copier) -> None:
 async def _store_requests(copier: Copier, names: Sequence[str], *, force: bool) -> set[str]:
     """Request the promotion of topics, and return their names, including those that are already promoted."""
     await _discover(copier)
-    selected = _select(copier, names, force=force)
+    selected = _select_topics(copier, names, force=force)
     pending = {topic: request for topic, request in selected.items() if not topic.promoted}
     if pending:
         await copier.promotions.store_requests(pending)
@@ -451,10 +507,12 @@ async def _store_requests(copier: Copier, names: Sequence[str], *, force: bool) 
 async def _cancel_requests(copier: Copier, names: Sequence[str]) -> set[str]:
     """Delete the requests of the topics that are not promoted yet, and return their names."""
     await _discover(copier)
-    # Like `force`, a cancellation leaves out topics that the target lacks, because no request can be stored for them.
-    selected = _select(copier, names, force=True)
+    # No request can be stored for a topic that the target lacks, so there is none to cancel. `force=True` leaves such
+    # topics out instead of failing. It forces nothing here, because only the topics of the result are used.
+    selected = _select_topics(copier, names, force=True)
     pending = [topic for topic in selected if not topic.promoted]
     for topic in selected:
+        # A promoted topic is an error only if nothing at all is left to cancel.
         if topic.promoted and not pending:
             raise click.ClickException(f"{topic.name} is already promoted")
         if topic.promoted:
@@ -466,19 +524,25 @@ async def _cancel_requests(copier: Copier, names: Sequence[str]) -> set[str]:
 
 
 async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[TopicStatus]:
-    """Run a second copier for these topics until they are promoted, because the first may have been lost."""
+    """Run the copier for the named topics until all of them are promoted, and return their final status.
+
+    A stored request takes effect only while some copier runs, and the process of `mirror run` may have been lost. This
+    command therefore copies and promotes the topics itself, possibly alongside that process.
+
+    A `timeout_s` of None waits without a limit. A timeout raises ClickException and leaves the request stored.
+    """
     copier.restrict(names)
     started = time.monotonic()
     notices = _WaitNotices()
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(copier.run())
         while timeout_s is None or time.monotonic() < started + timeout_s:
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_PROMOTION_POLL_S)
             mirror_status = copier.status()
             topics = [topic for topic in mirror_status.topics if topic.name in names]
             promoted_count = sum(topic.state is TopicState.PROMOTED for topic in topics)
             if copier.ready and promoted_count == len(names):
-                with contextlib.suppress(RequestError):  # The next round retries.
+                with contextlib.suppress(RequestError):  # The next pass of the loop reads the outcome again.
                     outcome = await copier.outcome()
                     task.cancel()
                     promoted_topics = [topic for topic in outcome.topics if topic.name in names]
@@ -507,7 +571,11 @@ class _WaitNotices:
         self._shown_reasons: set[Reason] = set()
 
     def warn_about_settings(self, topics: Sequence[TopicStatus]) -> None:
-        """Warn once for each topic whose settings differ. A promotion does not wait for this problem, and ends it."""
+        """Warn once for each topic whose settings differ between the source and the target.
+
+        The difference does not delay the promotion, and it is no longer reported afterwards. The user would miss it
+        without this warning.
+        """
         for topic in topics:
             for problem in topic.problems:
                 if problem.reason is Reason.SETTINGS_DIFFER and topic.name not in self._warned_topics:

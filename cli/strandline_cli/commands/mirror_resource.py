@@ -1,4 +1,14 @@
-"""`strandline mirror` for a Mirror on Kubernetes: its status, its promotion, and the process of its pod."""
+"""The part of `strandline mirror` that deals with a Mirror object on Kubernetes.
+
+A Mirror copies topics from another cluster. Its topics are read-only until their *promotion*, which ends the copying.
+For each Mirror, the operator starts a pod that runs the *copier*, the component that does this work. The user's
+commands and the copier communicate only through the Mirror object:
+
+- The copier regularly writes a *report* with its lag and problems to the status. `mirror status --name` prints it.
+- `mirror promote --name` adds topics to `spec.promote`. The copier promotes them, and its report then says so.
+
+This module has both sides. `serve` is the process in the pod, and `MirrorResource` implements the user's commands.
+"""
 
 from __future__ import annotations
 
@@ -54,22 +64,30 @@ class MirrorResource:
 
     name: str
     namespace: str | None
+    """The Mirror's namespace, or None for that of the kubeconfig's current context."""
 
     def show(self, output: str) -> None:
         """Print the copier's last report, and whether it is current."""
-        _print(self._get(), output)
+        _print_status(self._get(), output)
 
     def promote(
         self, names: Sequence[str], *, force: bool, yes: bool, wait: bool, timeout_s: int | None
     ) -> None:
-        """Add topics or prefixes to `spec.promote`. No names means all topics."""
+        """Request the promotion of topics by adding them to `spec.promote`.
+
+        `names` are topics or prefixes of topics, and empty `names` select all topics. `force` gives up the records that
+        are not copied yet, so the user must confirm it unless `yes` is set. With `wait`, the call returns only when the
+        copier reports the promotion, and raises ClickException after `timeout_s` unless that is None.
+        """
         mirror = self._get()
         selectors = resource.selectors_for(mirror, names, force=force)
         if force:
             warn(
                 "a forced promotion gives up the records that are not copied yet, and aborts open transactions"
             )
-            confirm("Promote?", yes=yes, preview=lambda: _print(mirror, WIDE))
+            confirm("Promote?", yes=yes, preview=lambda: _print_status(mirror, WIDE))
+        # Kubernetes numbers each version of a spec. The wait below needs this number to recognize reports that were
+        # written before the request.
         generation = _with_store(
             self.namespace, lambda store: resource.request_promotion(store, mirror, selectors)
         )
@@ -91,11 +109,12 @@ class MirrorResource:
 
         if wait:
             promoted_mirror = _with_store(self.namespace, wait_until_promoted)
-            # The conditions are omitted, because the operator may not have seen this report yet.
+            # Only the copier's report is printed. The operator derives the Mirror's conditions from that report, and
+            # may not have updated them yet.
             click.echo(render(resource.report_of(promoted_mirror), partitions=force))
 
     def cancel(self, names: Sequence[str]) -> None:
-        """Remove entries from `spec.promote`."""
+        """Withdraw a request by removing its entries from `spec.promote`. A finished promotion is not undone."""
         mirror = self._get()
         _with_store(self.namespace, lambda store: resource.cancel_promotion(store, mirror, names))
         click.echo(
@@ -106,11 +125,13 @@ class MirrorResource:
         return _with_store(self.namespace, lambda store: store.get(MIRROR, self.name))
 
 
-def _print(mirror: Object, output: str) -> None:
+def _print_status(mirror: Object, output: str) -> None:
+    """Print a Mirror's condition Ready, which the operator writes, and the copier's last report."""
     name = mirror["metadata"]["name"]
     status = mirror.get("status") or {}
     report = resource.report_of(mirror)
-    # The report's age is checked here, because the conditions are stale as well if the operator is down.
+    # The operator also notices a copier that has stopped reporting. But the operator may be down too, and the
+    # conditions are then as old as the report, so this command checks the age itself.
     if report and _age_s(report["observedAt"]) > STALE_AFTER_S:
         warn(f"the copier has not reported since {report['observedAt']}, so the current lag is unknown")
     if print_object(output, status, [f"mirror/{name}"]):
@@ -128,6 +149,10 @@ def _age_s(timestamp: str) -> float:
 
 
 def _with_store(namespace: str | None, work: Callable[[ClusterStore], Awaitable[T]]) -> T:
+    """Connect to the Kubernetes API server, run `work` in a new event loop, and return its result.
+
+    A missing Mirror and all other errors of the API server raise ClickException.
+    """
     from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     async def run() -> T:

@@ -1,10 +1,19 @@
-"""`strandline get`, `describe` and `delete` for every kind in `KINDS`.
+"""`strandline get`, `describe` and `delete`: kubectl's verbs for every kind of object.
 
-Topics, groups, brokers and the Cluster have commands of their own. Every other kind gets a generic command, which reads
-the embedded store and takes its columns from the kind's CRD.
+Each verb is a click group whose subcommands are the kinds. `_AllKinds` chooses one of two implementations for a kind:
 
-The word `users` has two meanings. A *User object* is a declared resource. A *login* is a username with stored credentials,
-which may come from a User object, from `strandline users add` or from a Kafka client.
+- A *dedicated* command exists for kinds such as topics, groups and brokers. `get topics` simply runs `topics list`.
+- A *generic* command is built here for every other kind in `KINDS`, as in `get rebalances`. It reads the objects from
+  the store in the data directory of `strandline dev`, and takes its columns from the kind's CRD. It cannot reach a
+  remote cluster, but it supports --namespace.
+
+Two ambiguities need a look at the store before a command can be chosen:
+
+- `describe` takes a topic's name without a kind, so `describe users` may mean a topic that is called "users".
+  `_AllKinds.parse_args` prefers the topic if it may exist.
+- The kind `users` has two meanings. A *User object* is a declared resource. A *login* is a username with stored
+  credentials, which may come from a User object, from `strandline users add` or from a Kafka client. `_UsersCommand`
+  decides which of them the user means.
 """
 
 from __future__ import annotations
@@ -49,13 +58,15 @@ from strandline_cluster.store import Conflict, NotFound
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.user_credentials import entries_of, read_credentials
 
-_BUILT_IN = {
+# The kinds that have dedicated commands, each with its line in --help. `describe` does not support the access kinds.
+_DEDICATED_KINDS = {
     "topics": "Topics.",
     "groups": "Consumer groups and share groups.",
     "brokers": "Brokers.",
     "clusters": "The cluster.",
 }
-_ACCESS = {"acls": "ACLs.", "quotas": "Client quotas."}
+_ACCESS_KINDS = {"acls": "ACLs.", "quotas": "Client quotas."}
+# What else happens when an object of a kind is deleted. The generic `delete` prints this first.
 _DELETION_WARNINGS = {
     CLUSTER: "the brokers keep their records, but Topics and Users are not reconciled until you apply a Cluster again",
     TOPIC: "with deletionPolicy Delete, its records are purged after the grace period",
@@ -90,7 +101,12 @@ class _Users:
         return sorted(self.logins.difference(self.usernames.values()))
 
     def means_object(self, name: str) -> bool:
-        """Return whether a name selects a User object. A username takes precedence, unless several Users claim it."""
+        """Return whether `name`, as in `delete user NAME`, means the User object of that name and not a login.
+
+        An object's name can differ from the username that it declares. A name that is a username normally means the
+        login. But if several objects declare that username, it means the object, so that the user can address one of
+        them.
+        """
         if name not in self.usernames:
             return False
         claim_count = list(self.usernames.values()).count(name)
@@ -99,17 +115,22 @@ class _Users:
         return claim_count > 1
 
 
-def _kinds() -> dict[str, str]:
-    """Return Strandline's own kinds by plural name."""
+def _kinds_by_plural() -> dict[str, str]:
+    """Return Strandline's own kinds by their plural name, such as "Rebalance" for "rebalances"."""
     return {info.plural: kind for kind, info in KINDS.items() if info.api_version == API_VERSION}
 
 
 class _AllKinds(Kinds):
-    """Adds the kinds of `KINDS` to those that have their own commands."""
+    """One verb, with a subcommand for each kind that supports it.
+
+    `self.name` is the verb. The inherited `_table` has the kinds with dedicated commands, and `_default` is the kind
+    that applies if the user names none. Only `describe` has such a default.
+    """
 
     def names(self) -> Mapping[str, str]:
         names = dict(self._table)
-        for plural, kind in _kinds().items():
+        for plural, kind in _kinds_by_plural().items():
+            # Users may delete only the kinds that they declare. The cluster itself maintains the others.
             supports_verb = self.name != "delete" or KINDS[kind].declared
             if supports_verb:
                 names.setdefault(plural, f"{kind} objects.")
@@ -117,7 +138,7 @@ class _AllKinds(Kinds):
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
         """Return the kind's dedicated command, such as `topics list`, or else a generic one."""
-        kind = _kinds().get(name)
+        kind = _kinds_by_plural().get(name)
         dedicated = super().load(ctx, name)
         if kind is None:
             return dedicated
@@ -134,6 +155,7 @@ class _AllKinds(Kinds):
         return builders[str(self.name)](kind)
 
     def unknown_message(self, word: str) -> str:
+        """Return the error for an unknown kind. If `get` knows the kind, explain that only this verb lacks it."""
         plural = get.resolve_name(word) if isinstance(get, Kinds) else None
         if plural is None or plural in self.names():
             return super().unknown_message(word)
@@ -143,14 +165,18 @@ class _AllKinds(Kinds):
         )
 
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
+        """Parse the arguments as the default kind's command would, with the positional ones under "words"."""
         params = super()._default_params(ctx, args)
         if ctx.meta.get(_IN_NAMESPACE):
-            # The generic command calls its arguments `names`, but the callers expect `words`.
+            # With --namespace, the default kind has the generic command, which calls these arguments "names".
             return {"words": params["names"] or (), **params}
         return params
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Treat the only name in `describe users` as a topic's if there may be such a topic."""
+        """Note whether --namespace is given, which `load` needs, and resolve a topic that is named like a kind.
+
+        For example, `describe users` becomes `describe topics users` if the cluster may have a topic of that name.
+        """
         ctx.meta[_IN_NAMESPACE] = _has_any_option(args, ("-n", "--namespace"))
         if self._names_topic_like_kind(ctx, args):
             args = [self._default, *args]
@@ -180,7 +206,12 @@ def _has_any_option(args: Sequence[str], names: Sequence[str]) -> bool:
 
 
 class _UsersCommand(click.Command):
-    """Chooses between User objects and the logins of `strandline users`, which share the word."""
+    """Stands in for `get users`, `describe users` or `delete users` until the arguments show which command is meant.
+
+    `objects` is the generic command for User objects, and `logins` is the dedicated one of `strandline users`. Click
+    runs the command that its context belongs to, so `make_context` hands over by returning the context of the chosen
+    command.
+    """
 
     def __init__(self, objects: click.Command, logins: click.Command) -> None:
         super().__init__(objects.name, params=objects.params, help=objects.help)
@@ -206,13 +237,15 @@ class _UsersCommand(click.Command):
         return self._objects if self._means_objects(users, params) else self._logins
 
     def _means_objects(self, users: _Users, params: Mapping[str, Sequence[str]]) -> bool:
+        """Return whether the parsed arguments refer to User objects, and not to logins."""
         names = params["names"] or ()
         if self.name != "get":
-            # The commands for logins take exactly one name.
+            # The commands that describe or delete a login take exactly one name, so several names must be objects.
             return users.means_object(names[0]) if len(names) == 1 else len(names) > 1
         if names:
             return True
-        # Programs read the logins from `get users -o json`.
+        # A plain `get users` shows the objects if there are any. Machine-readable output always has the logins, because
+        # programs depend on that format.
         return bool(users.usernames) and params["output"] not in MACHINE_FORMATS
 
 
@@ -300,6 +333,7 @@ def _print_undeclared_logins(users: _Users) -> None:
 
 
 def _warn_about_deleting(obj: Object) -> None:
+    """Print the consequences of deleting an object that the user may not expect."""
     from strandline_cli.store.declarations import declared_groups_warning, manifest_warning
 
     if consequence := _DELETION_WARNINGS.get(obj["kind"]):
@@ -317,6 +351,7 @@ def _confirm_topic_deletion(data_dir: Path, objects: Sequence[Object], *, yes: b
     from strandline_cli.commands.loss_warnings import confirm_losses, preview_deletion
     from strandline_cli.store.summary import topic_name
 
+    # With any other policy, only the object is deleted and the records stay.
     names = [topic_name(obj) for obj in objects if obj["spec"].get("deletionPolicy") == "Delete"]
     confirm_losses(preview_deletion(Target(None, data_dir, {}), names), "Delete these records?", yes=yes)
 
@@ -328,10 +363,10 @@ async def _read_objects(scope: _Scope, names: Sequence[str]) -> list[Object]:
     """Return the objects with these names, or all objects. Raises ClickException if a name is unknown."""
     async with open_store(scope.data_dir) as store:
         objects, _ = await store_in(store, scope.namespace).list(scope.kind)
-    return _select(scope, objects, names) if names else objects
+    return _select_by_name(scope, objects, names) if names else objects
 
 
-def _select(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> list[Object]:
+def _select_by_name(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> list[Object]:
     from strandline_cluster.validation.schema import did_you_mean
 
     by_name = {obj["metadata"]["name"]: obj for obj in objects}
@@ -353,10 +388,12 @@ async def _delete_object(scope: _Scope, obj: Object) -> None:
         _save_cluster_settings(scope.data_dir, obj)
     async with open_store(scope.data_dir) as store:
         with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
+            # The uid protects a new object that has taken the same name since the user saw the warnings.
             await store_in(store, scope.namespace).delete_if(scope.kind, name, uid=uid)
 
 
 def _save_cluster_settings(data_dir: Path, cluster: Object) -> None:
+    """Save a Cluster in the data directory before it is deleted, so that the next start still has its settings."""
     from strandline_cli.store.deleted_cluster import keep_deleted_cluster
 
     try:
@@ -366,6 +403,7 @@ def _save_cluster_settings(data_dir: Path, cluster: Object) -> None:
 
 
 def _username(user: Object) -> str:
+    """Return the username that a User object declares, or an empty string if the object is malformed."""
     try:
         return User.from_object(user).username
     except MALFORMED:
@@ -384,6 +422,11 @@ async def _read_users(data_dir: Path, namespace: str) -> _Users:
 
 
 async def _may_have_topic(data_dir: Path, name: str) -> bool:
+    """Return whether a topic or a Topic object may have this name. Without a store, that cannot be ruled out.
+
+    A topic can exist without a Topic object, so the PartitionSets, which hold the partitions of every topic, are
+    searched too.
+    """
     if not DataDir(data_dir).store_file.exists():
         return True
     async with open_store(data_dir) as store:
@@ -393,12 +436,12 @@ async def _may_have_topic(data_dir: Path, name: str) -> bool:
     return any(name in (obj["metadata"]["name"], obj["spec"].get("topicName")) for obj in objects)
 
 
-@click.group(cls=_AllKinds, table={**_BUILT_IN, **_ACCESS, "transactions": "Transactional ids."})
+@click.group(cls=_AllKinds, table={**_DEDICATED_KINDS, **_ACCESS_KINDS, "transactions": "Transactional ids."})
 def get() -> None:
     """List objects of a kind: `get topics`, `get rebalances`, `get topic orders -o yaml`."""
 
 
-@click.group(cls=_AllKinds, table=_BUILT_IN, default="topics")
+@click.group(cls=_AllKinds, table=_DEDICATED_KINDS, default="topics")
 def describe() -> None:
     """Show everything about an object: `describe orders`, `describe user alice`, `describe cluster`.
 
@@ -406,6 +449,8 @@ def describe() -> None:
     """
 
 
-@click.group(cls=_AllKinds, table={"topics": "Topics.", "groups": _BUILT_IN["groups"], **_ACCESS})
+@click.group(
+    cls=_AllKinds, table={"topics": "Topics.", "groups": _DEDICATED_KINDS["groups"], **_ACCESS_KINDS}
+)
 def delete() -> None:
     """Delete objects of a kind: `delete topic orders`, `delete group readers`, `delete rebalance demo-1`."""

@@ -1,4 +1,9 @@
-"""`strandline operator`: runs the operator, without importing the dependencies of other commands."""
+"""`strandline operator`: starts the Kubernetes operator, which manages the brokers and topics of each Cluster.
+
+The operator itself is in the package `strandline_operator`. This module only reads its settings, finds its access to
+the API server and sets up logging. The command has a module of its own so that the operator's process does not import
+the dependencies of the other commands.
+"""
 
 from __future__ import annotations
 
@@ -49,15 +54,18 @@ def operator(liveness: str, log_level: str) -> None:
         raise click.ClickException(str(error)) from error
     from strandline_operator.kopf_app.handlers import run_operator
 
+    # The operator keeps the state of whole clusters in memory, which makes frequent garbage collections expensive.
     raise_gc_threshold()
     liveness_url = on_all_addresses(liveness, os.environ.get("KUBERNETES_SERVICE_HOST", ""))
     run_operator(access, settings, liveness_url or None)
 
 
 def on_all_addresses(url: str, api_server: str) -> str:
-    """Insert a wildcard host into a URL that has no host.
+    """Return the liveness URL with a wildcard address as its host. A URL that already has a host is unchanged.
 
-    The server listens on one IP family. The kubelet's probes use the same family as the API server's Service.
+    For example, "http://:8080/healthz" becomes "http://0.0.0.0:8080/healthz" or "http://[::]:8080/healthz". The HTTP
+    server listens on only one IP family, which must be the one that the kubelet's probes use. The probes use the same
+    family as the API server's Service, so its address, `api_server`, decides. Only an IPv6 address contains a colon.
     """
     wildcard = "[::]" if ":" in api_server else "0.0.0.0"  # noqa: S104 - probes come from outside the pod
     return url.replace("http://:", f"http://{wildcard}:", 1)

@@ -1,8 +1,14 @@
-"""`strandline quotas`: lists, sets and deletes client quotas.
+"""`strandline quotas`: lists, sets and deletes the quotas with which brokers throttle clients.
 
-A quota's *entity* names the clients that it applies to: a user, a client id, both, or an address. In place of a name, an
-entity can have the *default*, which stands for each name without a quota of its own. A quota's *limits* are numbers under
-Kafka's *keys*, such as `producer_byte_rate`.
+A quota consists of an entity and its limits:
+
+- The *entity* says which clients the quota applies to: a user, a client id, both, or an IP address. It is a mapping
+  such as `{"user": "alice", "client-id": None}`. The name None is the *default*, which stands for every name that has
+  no quota of its own. A type that the mapping lacks is not part of the entity at all.
+- The *limits* are numbers under Kafka's *keys*, such as `{"producer_byte_rate": 1048576}`.
+
+For example, `strandline quotas alter --user alice --default client-id producer_byte_rate=1MiB` sets that quota. Most of
+this module translates between the forms that people type and Kafka's keys and plain numbers.
 """
 
 from __future__ import annotations
@@ -43,15 +49,20 @@ class Limit(NamedTuple):
 
 
 def _entity_options(command: Command) -> Command:
-    """Add the options that name the clients of a quota, and pass them as `entity`."""
+    """Add --user, --client-id, --ip and --default, and pass them to the command as one `entity`.
+
+    The entity is empty if the user gave none of these options.
+    """
 
     @functools.wraps(command)
     def run(*args: Any, defaults: Sequence[str], **options: Any) -> Any:
         entity: dict[str, str | None] = {}
         for kind in _ENTITY_TYPES:
             name = options.pop(kind.replace("-", "_"))
+            # ACLs name a user as "User:alice", but quotas use the bare name.
             if name is not None and kind == "user":
                 name = re.sub(r"(?i)^user:\s*", "", name.strip())
+            # The user probably means the default, but these values would be taken as the literal name of one client.
             if name in ("", "*", "<default>"):
                 raise click.UsageError(f"--{kind} needs one name; for all others, use --default {kind}")
             if name is not None and kind in defaults:
@@ -79,7 +90,10 @@ def _entity_options(command: Command) -> Command:
 
 
 def parse_key(text: str) -> str:
-    """Return Kafka's name of a quota, which may also be spelled as in a User. Raises UsageError."""
+    """Return Kafka's key for the name of a limit. Raises UsageError if there is none.
+
+    Letter case and separators are ignored, so that the spelling of a User object, "producerByteRate", works too.
+    """
     letters = re.sub(r"[-_.\s]", "", text.lower())
     for key in _KEYS:
         if key.replace("_", "") == letters:
@@ -96,6 +110,7 @@ def parse_limit(assignment: str) -> Limit:
     # A rate may end with `/s` or `/sec`.
     amount = re.sub(r"(?i)\s*/\s*s(ec)?$", "", text.strip())
     is_bytes = key.endswith("byte_rate")
+    # "10Mb", "10Mbit" and "10Mbps" usually mean bits. Reading them as bytes would allow eight times as much.
     if is_bytes and re.search(r"[KMGT]i?b$|(?i:bits?|bps)$", amount):
         raise click.UsageError(
             f"{assignment}: this may mean bits, but the quota counts bytes; write MB or MiB"
@@ -120,6 +135,7 @@ def parse_limit(assignment: str) -> Limit:
 
 
 def _parse_limits(arguments: Sequence[str]) -> dict[str, float]:
+    """Return the limits by key. Each argument has one assignment, or several that are separated by commas."""
     limits = {}
     for argument in arguments:
         # Only a comma before a key separates two limits. Any other comma belongs to a number.
@@ -193,7 +209,7 @@ def delete(names: Sequence[str], entity: Entity, target: Target) -> None:
         warn(
             "a less specific quota applies afterwards, if there is one; otherwise these clients are not limited"
         )
-        alter_quota(admin, entity, dict.fromkeys(to_delete.limits))  # A key without a value is deleted.
+        alter_quota(admin, entity, dict.fromkeys(to_delete.limits))  # The value None deletes a limit.
     _print_change(to_delete, "deleted")
 
 
@@ -206,7 +222,11 @@ def _read_quota(admin: protocol_admin.ProtocolAdmin, entity: Entity) -> Quota:
 
 
 def _select_limits(quota: Quota, keys: Sequence[str]) -> Quota:
-    """Return the part of a quota with these keys, or without keys the whole. Raises ClickException if it is not set."""
+    """Return a copy of the quota with only the limits to delete: those with `keys`, or all if `keys` is empty.
+
+    Raises ClickException if the quota lacks one of the keys or has no limits at all, so that the command does not
+    report a deletion that had no effect.
+    """
     unset_keys = [key for key in keys if key not in quota.limits]
     if unset_keys or not quota.limits:
         missing = unset_keys[0] if unset_keys else "quota"
@@ -244,10 +264,12 @@ def _print_change(quota: Quota, outcome: str) -> None:
 
 
 def _with_unit(key: str, value: float) -> str:
+    """Format a limit for people. A byte rate gets a unit such as MiB/s, and may be rounded."""
     if key.endswith("byte_rate"):
         return f"{size(int(value))}/s"
     return f"{value:.15g}%" if key == "request_percentage" else f"{value:.15g}"
 
 
 def _entity_name(entity: Entity) -> str:
+    """Return an entity as text, such as "user=alice,client-id=<default>"."""
     return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity.items())

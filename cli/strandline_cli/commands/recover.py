@@ -1,8 +1,16 @@
-"""`strandline recover`: the administrator's decisions after a restore from an older backup.
+"""`strandline recover`: shows and makes the decisions that a cluster needs after a restore from an older backup.
 
-An *incident* is a situation that the cluster does not resolve by itself, because doing so can lose records. The status of
-the Cluster or of a Topic names it. The administrator's decision is an annotation on the Cluster, which either accepts the
-consequences or names the *donor*, the broker whose history the cluster continues with.
+After such a restore, the cluster's metadata and its brokers' volumes can disagree about the history of a partition. If
+resolving that could lose records, the cluster waits for its administrator. Such a situation is an *incident*. The
+status of the Cluster or of a Topic names and describes it.
+
+The administrator decides with one of two annotations on the Cluster, and each incident waits for a particular one:
+
+    option                  annotation                 meaning
+    --accept INCIDENT       ANNOTATION_ACCEPT          accept the consequences that the status describes
+    --from INCIDENT/BROKER  ANNOTATION_RECOVER_FROM    continue with the history of this broker, the *donor*
+
+This command only checks that the incident is open and writes the annotation. The cluster acts on it afterwards.
 """
 
 from __future__ import annotations
@@ -29,6 +37,7 @@ class _Decision:
 
     incident: Incident
     value: str
+    """The name of the incident for --accept, or "INCIDENT/BROKER" for --from."""
 
 
 @click.command()
@@ -65,7 +74,7 @@ def recover(
     decision = _parse_decision(accepted, donor)
 
     async def run() -> None:
-        async with _open(data_dir, cluster_name, namespace) as (store, name):
+        async with _open_cluster_store(data_dir, cluster_name, namespace) as (store, name):
             cluster = await store.get(CLUSTER, name)
             incidents = await _read_incidents(store, cluster)
             if decision is None:
@@ -122,7 +131,8 @@ def _annotation_value(decision: _Decision, cluster: Object, incidents: Mapping[I
         )
     if decision.incident.annotation != ANNOTATION_ACCEPT:
         return decision.value
-    # An earlier acceptance stays until it has taken effect.
+    # This annotation is a list. An incident that was accepted earlier must stay in it while it is open, because the
+    # cluster has not acted on it yet. The names of incidents that have ended are dropped.
     annotations = cluster["metadata"].get("annotations") or {}
     accepted_names = annotations.get(ANNOTATION_ACCEPT, "").lower().replace(",", " ").split()
     still_open = {name for name in accepted_names if Incident(ANNOTATION_ACCEPT, name) in incidents}
@@ -130,10 +140,14 @@ def _annotation_value(decision: _Decision, cluster: Object, incidents: Mapping[I
 
 
 @contextlib.asynccontextmanager
-async def _open(
+async def _open_cluster_store(
     data_dir: Path, cluster_name: str | None, namespace: str | None
 ) -> AsyncIterator[tuple[ClusterStore, str]]:
-    """Yield the store and the Cluster's name, from Kubernetes if `cluster_name` is given."""
+    """Yield the store that holds the Cluster, and the Cluster's name.
+
+    With a `cluster_name`, the store is the Kubernetes API server. Without one, it is the store of the local cluster in
+    `data_dir`, which knows the name of its only Cluster.
+    """
     if cluster_name is None:
         async with open_store(data_dir) as local:
             yield local, await local.cluster_name(CLUSTER_NAME)

@@ -1,11 +1,25 @@
-"""`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`.
+"""`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`: change where a local cluster's partitions are.
 
-The first four commands patch the Cluster, and `rebalance` creates a Rebalance, as a user would with kubectl. The
-controller in `strandline dev` does the work whether or not the command waits. Progress is read from the store,
-and `scale_progress` interprets it.
+The commands move no partitions themselves. As a user would with kubectl, they edit objects in the cluster's store, and
+the controller in `strandline dev` does the work. It continues whether or not the command waits.
 
-A *cordoned* broker gets no new partitions, and a *drained* broker also hands over those that it has. A Rebalance's *plan*
-is the list of replica moves that the controller has chosen.
+    scale      sets the number of brokers in the Cluster's spec
+    cordon     marks brokers as *cordoned*, so that they get no new partitions
+    drain      marks brokers as *drained*, so that they also hand over the partitions that they have
+    uncordon   removes both marks
+    rebalance  creates a Rebalance object, or cancels one
+
+A Rebalance asks the controller to spread the load. The controller writes its *plan*, the list of replica moves, to the
+object, and then executes the plan unless it is a dry run. The controller also creates *automatic* Rebalances to fill
+new brokers, and to *empty* those that are drained or removed. It *rejects* a Rebalance that it cannot carry out, for
+example because the remaining volumes are too small.
+
+The first four commands take the same steps, which `_Session` implements:
+
+1. Check the new spec, and write it unless the stored spec has changed in the meantime.
+2. Poll the store until the controller has a plan or, with --wait, until the work is done. `scale_progress` works out
+   from each snapshot of the store what remains to be done.
+3. If the controller rejects the work that the change requires, restore the old spec and fail.
 """
 
 from __future__ import annotations
@@ -55,20 +69,23 @@ from strandline_cluster.validation.schema import ManifestError
 POLL_INTERVAL_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.
 PLAN_TIMEOUT_S = 15.0
-# The controller retries a rejected plan after ten seconds.
+# The controller retries a rejected Rebalance after ten seconds. A rejection that lasts longer than this is current.
 REJECTION_RETRY_S = 12.0
+# How long to wait for a broker to report the sizes of its partitions. A plan is shown without them after that.
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
 LOAD_COLUMNS = ("BROKER", "LOAD-BEFORE", "LOAD-AFTER")
 _SUSPENDED = "the cluster is suspended; wake it by applying its Cluster with suspended: false"
-_BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
+# A broker id, alone or after a prefix, as in "3", "broker-3" or "node/3".
+_BROKER_NAME = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
+# The start of kubectl's name for the object to scale, as in "cluster", "cluster/demo" or "clusters.strandline.io".
 _SCALE_TARGET = re.compile(r"(cluster|broker)s?(\.[\w.]+)?(/|$)")
-_NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
+_NUMBER_WORDS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
 
 
 def broker_ids(text: str) -> frozenset[int]:
     """Parse broker ids such as `3`, `3,4` or `broker-3`. Raises BadParameter."""
-    matches = [_BROKER.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
+    matches = [_BROKER_NAME.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
     if not matches or None in matches:
         raise click.BadParameter(f"{text!r} is not a broker id; give a number, or several as in 3,4")
     return frozenset(int(match[1]) for match in matches if match is not None)
@@ -80,7 +97,7 @@ class _Count(click.IntRange):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Parse the argument."""
         word = str(value).lower()
-        return super().convert(_NUMBERS.index(word) if word in _NUMBERS else value, param, ctx)
+        return super().convert(_NUMBER_WORDS.index(word) if word in _NUMBER_WORDS else value, param, ctx)
 
 
 _COUNT = _Count(1, 100)
@@ -105,7 +122,8 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
 
     Partitions are rebalanced onto new brokers. When scaling down, the brokers with the highest ids are drained first.
     """
-    # Also accept kubectl's form: `scale cluster demo --replicas 5`.
+    # Besides `scale 5`, accept kubectl's form `scale cluster demo --replicas 5`. Without --replicas, the last word is
+    # the number. Any words before it must name the cluster.
     target_words = list(words)
     broker_count = replicas
     if broker_count is None and target_words:
@@ -117,10 +135,11 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
         session = _Session(store, DataDir(data_dir), output)
         change = await session.change_cluster(lambda spec: spec.update(replicas=broker_count), wait=wait)
         session.report(_describe_scaling(change.old, change.new))
-        source = change.new.meta.annotations.get(ANNOTATION_SOURCE)
-        if source and change.old.replicas != broker_count:
+        # `strandline dev` applies its manifests again at each start, which would undo this change.
+        manifest_file = change.new.meta.annotations.get(ANNOTATION_SOURCE)
+        if manifest_file and change.old.replicas != broker_count:
             session.warn(
-                f"{source} in the --manifests directory declares the cluster too; its replicas take effect at the "
+                f"{manifest_file} in the --manifests directory declares the cluster too; its replicas take effect at the "
                 "next start: change it there"
             )
         await session.follow(change, wait=wait)
@@ -205,7 +224,12 @@ def _change_brokers(
     *,
     wait: bool = False,
 ) -> None:
-    """Apply `edit` to the Cluster's spec, and report the `effect`, which is worded for several brokers."""
+    """Run `cordon`, `drain` or `uncordon`: edit the Cluster's spec, say so, and follow the controller's progress.
+
+    `brokers` has one set of ids for each argument, because an argument can be a list such as "3,4". `edit` changes the
+    spec in place for all these ids. `effect` completes a sentence about several brokers, such as "take no new
+    partitions".
+    """
     ids = frozenset().union(*brokers)
 
     async def run(store: SqliteStore) -> None:
@@ -220,6 +244,7 @@ def _change_brokers(
 
 
 def _singular(effect: str) -> str:
+    """Reword an effect for a single broker: "take no new partitions" becomes "takes no new partitions"."""
     return re.sub(r"\b(take|hand|keep)\b", r"\1s", effect)
 
 
@@ -274,7 +299,12 @@ class _SpecChange:
 
 
 class _Session:
-    """The store access and output of one scaling command."""
+    """One run of a scaling command, with the open store and the output format that all its steps share.
+
+    The commands that edit the Cluster call `change_cluster` and then `follow`. `rebalance` calls one of
+    `preview_rebalance`, `run_rebalance` and `cancel_rebalance`. With a format such as JSON, standard output has only
+    the resulting object.
+    """
 
     def __init__(self, store: SqliteStore, layout: DataDir, output: str) -> None:
         self._store = store
@@ -294,7 +324,7 @@ class _Session:
         """Print a progress line. With a machine-readable output format, it goes to standard error."""
         click.echo(text, err=self._output in MACHINE_FORMATS)
 
-    def _print(self, obj: Object) -> bool:
+    def _print_if_machine_readable(self, obj: Object) -> bool:
         """Print an object if the output format is machine-readable, and return whether it is."""
         return print_object(self._output, obj, [f"{obj['kind'].lower()}/{obj['metadata']['name']}"])
 
@@ -303,7 +333,7 @@ class _Session:
         click.echo(f"warning: {text}", err=True)
 
     async def read_snapshot(self) -> Snapshot:
-        """Read a snapshot. Raises ClickException if the Cluster does not exist yet."""
+        """Read all objects that scaling involves. Raises ClickException if there is no Cluster yet."""
         name = await self._store.cluster_name(CLUSTER_NAME)
         state_objects, _ = await self._store.list(CLUSTER_STATE)
         states = [ClusterState.from_object(obj) for obj in state_objects]
@@ -337,7 +367,13 @@ class _Session:
             )
 
     async def change_cluster(self, edit: Callable[[dict[str, Any]], None], *, wait: bool) -> _SpecChange:
-        """Change the Cluster's spec. A ClickException means that nothing changed."""
+        """Apply `edit` to a copy of the Cluster's spec, store the result, and return the old and the new Cluster.
+
+        `edit` runs again if another writer changes the spec in between. With a machine-readable output format, the new
+        Cluster is also printed. A ClickException means that nothing was changed.
+
+        This method never waits. It needs `wait` only to reject --wait for a stopped cluster before anything is written.
+        """
         if wait and not self.running:
             raise click.ClickException(f"{self.not_running_message()}, or omit --wait; nothing was changed")
         name = await self._store.cluster_name(CLUSTER_NAME)
@@ -347,7 +383,7 @@ class _Session:
             spec = dict(old["spec"])
             edit(spec)
             new = old if spec == old["spec"] else await self._replace_spec(old, spec)
-            self._print(new)
+            self._print_if_machine_readable(new)
             return _SpecChange(Cluster.from_object(old), Cluster.from_object(new))
 
         try:
@@ -374,7 +410,11 @@ class _Session:
         )
 
     async def follow(self, change: _SpecChange, *, wait: bool) -> None:
-        """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
+        """Report the controller's progress with a change, or say why the change cannot take effect yet.
+
+        With `wait`, the call returns when the work is done. Without it, the call still waits for the plan, for at most
+        `PLAN_TIMEOUT_S`, so that the user learns of a rejection. Raises ClickException.
+        """
         if not self.running or change.new.suspended:
             obstacle = _SUSPENDED if self.running else self.not_running_message()
             if wait:
@@ -386,7 +426,8 @@ class _Session:
     async def _follow_controller(self, change: _SpecChange, *, wait: bool) -> None:
         started_s = time.monotonic()
         snapshot = await self.read_snapshot()
-        # An existing rejection may be stale, so wait for the controller's retry before reporting it.
+        # A rejection that exists already may predate this change, and its cause may be gone. It is believed only after
+        # the controller has had time to retry. A new or changed rejection is believed at once.
         earlier_rejection = snapshot.rejected_rebalance
         last_line = ""
         while remaining_work := snapshot.unfinished():
@@ -407,7 +448,14 @@ class _Session:
         self.report("done")
 
     async def _handle_rejection(self, change: _SpecChange, snapshot: Snapshot, *, wait: bool) -> None:
-        """Revert a change that the controller rejects. Raises ClickException unless an earlier change is the cause."""
+        """React to a rejection of the automatic Rebalance that should empty brokers.
+
+        - If this command has drained or removed further brokers, its change is reverted and the command fails.
+        - Otherwise an earlier command has requested the emptying, and that request stays. This command fails if it was
+          to wait for the result or has changed nothing. If it has made an unrelated change, it only warns.
+
+        The request also stays if it cannot be reverted because the spec has changed again. The command then fails too.
+        """
         assert snapshot.rejected_rebalance is not None
         reason = snapshot.rejected_rebalance.status.get("message")
         is_caused_by_change = empties_more(change.old, change.new)
@@ -447,7 +495,7 @@ class _Session:
         await self.check_brokers(leaving)
         rebalance = await self._request_plan(RebalanceMode.DRY_RUN, leaving)
         stored = await self._store.get(REBALANCE, rebalance.name)
-        if self._print(stored):
+        if self._print_if_machine_readable(stored):
             return
         await self._report_plan(rebalance)
         if rebalance.plan and not leaving:
@@ -460,7 +508,7 @@ class _Session:
         rebalance = await self._follow_rebalance(rebalance)
         phase = rebalance.status.get("phase", "")
         self.report(f"{phase}: {rebalance.status.get('message', '')}")
-        self._print(await self._store.get(REBALANCE, rebalance.name))
+        self._print_if_machine_readable(await self._store.get(REBALANCE, rebalance.name))
         if phase != "Done":
             raise click.ClickException(
                 "the plan was not completed; start again with: strandline rebalance --run"
@@ -500,7 +548,11 @@ class _Session:
             await self._pause()
 
     async def _create_rebalance(self, obj: Object) -> Rebalance:
-        """Create a Rebalance, replacing the previous one of the same name."""
+        """Create a Rebalance in place of the previous one of the same name.
+
+        The command uses one fixed name for dry runs and one for real runs, so old objects do not pile up. Raises
+        ClickException if the previous Rebalance is still moving partitions.
+        """
         name = obj["metadata"]["name"]
 
         async def attempt() -> Rebalance:
@@ -518,6 +570,7 @@ class _Session:
         return await retry_on_conflict(attempt, changed=(AlreadyExists, Conflict, NotFound))
 
     async def _wait_until(self, rebalance: Rebalance, is_reached: Callable[[Rebalance], bool]) -> Rebalance:
+        """Poll a Rebalance until `is_reached` is true for it, and return that version."""
         while True:
             rebalance = _latest_version(rebalance, await self.read_snapshot())
             if is_reached(rebalance):
@@ -533,7 +586,7 @@ class _Session:
         )
         rebalance = await self._wait_until(rebalance, lambda latest: latest.ended)
         self.report(rebalance.status.get("message", ""))
-        self._print(await self._store.get(REBALANCE, rebalance.name))
+        self._print_if_machine_readable(await self._store.get(REBALANCE, rebalance.name))
 
 
 def _new_rebalance(cluster_name: str, mode: RebalanceMode, leaving: frozenset[int]) -> Object:
@@ -545,6 +598,7 @@ def _new_rebalance(cluster_name: str, mode: RebalanceMode, leaving: frozenset[in
 
 
 def _latest_version(rebalance: Rebalance, snapshot: Snapshot) -> Rebalance:
+    """Return a Rebalance as the snapshot has it. Raises ClickException if it has been deleted or replaced."""
     for candidate in snapshot.rebalances:
         if candidate.uid == rebalance.uid:
             return candidate
@@ -554,7 +608,11 @@ def _latest_version(rebalance: Rebalance, snapshot: Snapshot) -> Rebalance:
 
 
 def _choose_rebalance_to_cancel(snapshot: Snapshot) -> Rebalance:
-    """Return the Rebalance to cancel. Raises ClickException, with what to do instead, if there is none."""
+    """Return the first active Rebalance that the user may cancel. Raises ClickException if there is none.
+
+    An automatic Rebalance that empties brokers follows from the Cluster's spec. The user must change that spec instead,
+    so the error names the commands for it.
+    """
     active = snapshot.active_rebalances
     if not active:
         raise click.ClickException("no partitions are being moved that could be cancelled: strandline status")
@@ -580,7 +638,11 @@ def _describe_plan(rebalance: Rebalance, replica_bytes: Mapping[Partition, int])
 
 
 def move_row(move: Move, replica_bytes: Mapping[Partition, int]) -> summary.Row:
-    """Return the table row of a move. `replica_bytes` lacks the partitions whose size is unknown."""
+    """Return the cells of a move for `MOVE_COLUMNS`.
+
+    `replica_bytes` has the bytes that one new replica of each partition must copy. A partition that it lacks is shown
+    with "?", unless the move adds no replica and therefore copies nothing.
+    """
     new_replicas = set(move.after).difference(move.before)
     bytes_each = replica_bytes.get((move.topic, move.partition)) if new_replicas else 0
     to_copy = "?" if bytes_each is None else size(bytes_each * len(new_replicas))
@@ -590,10 +652,15 @@ def move_row(move: Move, replica_bytes: Mapping[Partition, int]) -> summary.Row:
 
 
 def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[Partition, int]:
-    """Query the leaders for the bytes that a new replica of each partition must copy, excluding tiered data."""
+    """Return the bytes that a new replica of each partition must copy, as its leader reports them over HTTP.
+
+    Records that are already in the bucket do not count, because a new replica does not copy them. The sizes are only
+    for display, so the partitions of a broker that does not respond are left out. The call blocks.
+    """
     import json
     from urllib.request import ProxyHandler, build_opener
 
+    # The brokers are local, so a proxy from the environment must not be used.
     opener = build_opener(ProxyHandler({}))
     replica_bytes: dict[Partition, int] = {}
     for lease in leases:

@@ -1,10 +1,16 @@
-"""Deletes Topic objects without deleting any topic or record.
+"""The part of `strandline topics delete` that deletes only a Topic object, and leaves all records alone.
 
-A Topic object is *stalled* if its topic could not be created, or if it *conflicts* with an older Topic that has the same
-topic name. Brokers do not know a stalled object, so DeleteTopics cannot delete it.
+A *Topic object* declares a topic in the cluster's store, and its object name can differ from the topic's name. The
+command normally sends Kafka's DeleteTopics request, which deletes the topic with its records. In two cases that is
+wrong, and the command deletes the object directly from the store of the local cluster:
 
-DeleteTopics also ignores `deletionPolicy: Retain`, but kubectl obeys it. For kubectl's spelling `delete topic`, this module
-therefore deletes the objects with that policy too.
+- The object is *stalled* and manages no partitions. Its topic could not be created, or it *conflicts* with an older
+  Topic that declares the same topic name. Brokers do not know such an object, so DeleteTopics cannot delete it. `find`
+  returns these objects.
+- The object has `deletionPolicy: Retain`, and the user typed kubectl's word order, `delete topic`. kubectl would keep
+  the records, but DeleteTopics ignores the policy. `find_retaining` returns these objects.
+
+The command passes each such object to `warn_about_records` and then to `delete`.
 """
 
 from __future__ import annotations
@@ -24,10 +30,13 @@ from strandline_cluster.store import Conflict, NotFound
 
 
 async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
-    """Return the stalled Topics that have one of these names and manage no partitions, by that name.
+    """Return the stalled Topics that `names` select and that manage no partitions. The keys are the given names.
 
-    A conflicting Topic is selected only by its object name. That name takes precedence over a topic's, because deleting the
-    object destroys no records.
+    A name may match both a stalled object and an existing topic:
+
+    - A conflicting Topic is selected only by its object name, because its topic name belongs to the older Topic. If an
+      existing topic has that object name too, the object wins, because deleting it destroys no records.
+    - Any other stalled Topic is selected by its object name or its topic name, unless an existing topic has that name.
     """
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
@@ -51,7 +60,11 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
 
 
 async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
-    """Return the Topics from manifests that have one of these names and whose deletion keeps the records, by that name."""
+    """Return the Topics that `names` select and whose deletion keeps the records. The keys are the given names.
+
+    Only Topics that a user has declared count. A Topic that was created for a Kafka client's request is left out, and
+    so is a conflicting Topic, which `find` handles.
+    """
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
     retaining: dict[str, Object] = {}
@@ -93,7 +106,11 @@ def warn_about_records(obj: Object) -> None:
 
 
 async def delete(data_dir: Path, obj: Object) -> None:
-    """Delete a Topic that was found here. Raises ClickException if it has changed, because it may have records now."""
+    """Delete a Topic object that `find` or `find_retaining` has returned.
+
+    Raises ClickException if the object has changed since then. It may no longer be stalled, for example, so deleting it
+    could now delete records.
+    """
     metadata = obj["metadata"]
     unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
     async with open_store(data_dir) as store:

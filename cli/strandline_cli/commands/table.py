@@ -1,4 +1,15 @@
-"""`strandline table`: writes a topic to an Iceberg table, exactly once."""
+"""`strandline table run`: writes a topic to an Iceberg table, exactly once, from the user's own process.
+
+A Table manifest names the topic and the table. The *writer* (`strandline_cli.table.writer`) reads the records, converts
+them to rows and commits them to the table. It blocks until it is told to stop, and it retries after failures of the
+cluster or the catalog. This module gives the writer what it needs to run in a terminal:
+
+- functions that read the properties files, so that a running writer can pick up new credentials;
+- a log on standard error;
+- an event that SIGINT and SIGTERM set, so that the writer commits its rows before it exits.
+
+On Kubernetes, a pod runs the same writer with the hidden command `serve` from `table_resource`.
+"""
 
 from __future__ import annotations
 
@@ -69,12 +80,15 @@ def run(
         identity = TableIdentity.from_manifest(manifest)
     except TableSpecError as error:
         raise click.ClickException(f"{file}: {error}") from None
+    # The Iceberg libraries are optional. This check explains how to install them, so it precedes the imports that need
+    # them.
     require_iceberg()
     from strandline_cli.table.catalog import check_properties
     from strandline_cli.table.writer import write_table
 
     check_properties(_read_catalog_properties(catalog_properties))
-    # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
+    # The addresses are looked up once, here. For a local cluster they come from its store, and that lookup cannot run
+    # inside the writer's event loop.
     initial_endpoint = Endpoint(target.addresses, target.settings)
     initial_endpoint.validate()
     access = Access(
@@ -84,6 +98,7 @@ def run(
     )
     stop = threading.Event()
     with _log_to_stderr(logging.WARNING if once else logging.INFO), _stop_on_signals(stop):
+        # The callback would receive each intermediate status. This command needs only the log and the final status.
         status = write_table(spec, identity, access, stop, lambda _: None, once=once)
     if once:
         _print_result(spec, status, is_interrupted=stop.is_set())
@@ -105,6 +120,7 @@ def _reload_endpoint(context: click.Context, servers: str) -> Endpoint:
 
 
 def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool) -> None:
+    """Print the result of --once. Raises ClickException or Abort if a problem or a signal ended the writer early."""
     if status.problem is not None:
         raise click.ClickException(f"{status.problem.reason}: {status.problem.message}")
     if is_interrupted:
@@ -115,15 +131,17 @@ def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool)
         warn(f"an open transaction holds back {spec.topic}-{partition} from offset {offset} on")
 
 
-class _Formatter(logging.Formatter):
+class _PrintableFormatter(logging.Formatter):
+    """Escapes control characters, because a log message may quote untrusted records and responses."""
+
     def format(self, record: logging.LogRecord) -> str:
-        return printable(super().format(record))  # A message may quote records and responses.
+        return printable(super().format(record))
 
 
 @contextlib.contextmanager
 def _log_to_stderr(level: int) -> Iterator[None]:
     handler = logging.StreamHandler()
-    handler.setFormatter(_Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    handler.setFormatter(_PrintableFormatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
     logger.addHandler(handler)
     logger.setLevel(level)
     try:
@@ -134,17 +152,23 @@ def _log_to_stderr(level: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _stop_on_signals(stop: threading.Event) -> Iterator[None]:
-    """Let the first signal stop the writer after a last commit. A second one ends the process, which is safe too."""
+    """Set `stop` on SIGINT or SIGTERM while the block runs, so that the writer makes a last commit and returns.
+
+    A second signal of the same kind ends the process at once. That is safe too, because the next run continues after
+    the last commit.
+    """
 
     def handle(number: int, _frame: FrameType | None) -> None:
         signal.signal(number, signal.SIG_DFL)
-        # The interrupted thread may hold the event's lock, so setting the event here could deadlock.
+        # A signal handler runs in the main thread, which may be holding the event's lock at this moment. Setting the
+        # event here could then deadlock, so another thread sets it.
         threading.Thread(target=stop.set, name="table-stop").start()
 
+    # Python allows only the main thread to install signal handlers.
     numbers = _STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()
-    previous = {number: signal.signal(number, handle) for number in numbers}
+    previous_handlers = {number: signal.signal(number, handle) for number in numbers}
     try:
         yield
     finally:
-        for number, handler in previous.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)

@@ -1,7 +1,16 @@
-"""Prints the first part of `strandline describe TOPIC`: offsets, record counts, tiers, open transactions and consumers.
+"""Prints the first part of `strandline describe TOPIC`, which shows what a topic holds and who consumes it.
 
-`client.admin.topic_contents` reads these *contents*. The callers add each partition's replicas, which come from the cluster
-store or from Kafka's metadata.
+A topic's *contents* are what its running brokers report: the offsets of each partition, the retention settings and the
+consuming groups. `client.admin.topic_contents` reads them. Any part can be unknown, and is then None.
+
+With tiered storage, a partition's records are in two *tiers*, which can overlap. The *bucket* has the records that are
+uploaded, and the brokers' *volumes* have the newest ones. A partition with 100 records might show:
+
+    FIRST  END  RECORDS  IN-BUCKET  ON-VOLUME
+    0      100  100      0-79       60-99
+
+The caller builds the table from these columns and its own columns about replicas, because those come from the store for
+a local cluster and from Kafka's metadata for a remote one.
 """
 
 from __future__ import annotations
@@ -27,11 +36,15 @@ class PartitionTable(NamedTuple):
 
     columns: Sequence[str]
     rows: Mapping[int, Sequence[object]]
-    """The cells by partition number."""
+    """The cells of each row, by partition number."""
 
 
 def to_json(partition_documents: Iterable[Json], contents: TopicContents) -> Json:
-    """Return a topic's fields `partitions`, `retention` and `consumers`, without the parts that were not read."""
+    """Return the fields "partitions", "retention" and "consumers" of a topic's JSON document.
+
+    `partition_documents` are the caller's descriptions of the partitions, each with its number under "partition". The
+    offsets are added to a copy of each. Parts of `contents` that could not be read are left out.
+    """
     partitions = []
     for document in partition_documents:
         partition = contents.partitions.get(document["partition"])
@@ -82,20 +95,31 @@ def _offset_range(start: int | None, end: int | None) -> str | None:
 
 
 def describe_retention(settings: Mapping[str, str]) -> str:
-    """Describe how long a topic with these settings keeps its records."""
+    """Describe how long a topic with these settings keeps its records.
+
+    For a topic that is not compacted, the text also says how long uploaded records stay on the volumes, if that is
+    limited.
+    """
     policies = settings.get("cleanup.policy", "delete").split(",")
-    total = _describe_limits(settings, "retention") if "delete" in policies else ""
+    total_limits = _describe_limits(settings, "retention") if "delete" in policies else ""
     if "compact" in policies:
-        return f"the latest record of each key, for {total}" if total else "the latest record of each key"
-    local = _describe_limits(settings, "local.retention")
-    description = total or "unlimited"
-    if local:
-        description += f"; uploaded records stay on the volumes for {local}"
+        return (
+            f"the latest record of each key, for {total_limits}"
+            if total_limits
+            else "the latest record of each key"
+        )
+    local_limits = _describe_limits(settings, "local.retention")
+    description = total_limits or "unlimited"
+    if local_limits:
+        description += f"; uploaded records stay on the volumes for {local_limits}"
     return description
 
 
 def _describe_limits(settings: Mapping[str, str], prefix: str) -> str:
-    """Describe a pair of limits by age and size. A negative value sets no limit of its own."""
+    """Describe the settings PREFIX.ms and PREFIX.bytes, which limit the age and the size of a partition's records.
+
+    A negative or missing value sets no limit. The result is empty if neither setting does.
+    """
     age_ms = int(settings.get(f"{prefix}.ms", -1))
     size_bytes = int(settings.get(f"{prefix}.bytes", -1))
     limits = []
@@ -110,10 +134,12 @@ def print_contents(name: str, contents: TopicContents, table: PartitionTable) ->
     """Print a topic's headline, its table of partitions, its open transactions, its retention and its consumers."""
     partitions = {number: contents.partitions.get(number, PartitionContents()) for number in table.rows}
     counts = [partition.record_count for partition in partitions.values()]
+    # The total is shown only if the count of every partition is known.
     records = "" if None in counts else f", {plural(sum(filter(None, counts)), 'record')}"
     click.echo(f"topic {printable(name)}: {plural(len(partitions), 'partition')}{records}")
     print_table(table.columns, table.rows.values())
     for number, partition in partitions.items():
+        # The last stable offset stays at the start of the oldest open transaction, and otherwise equals the end.
         if partition.last_stable is not None and partition.last_stable < (partition.end or 0):
             click.echo(
                 f"partition {number} has an open transaction from offset {partition.last_stable}; "
@@ -138,7 +164,7 @@ def _print_consumers(consumers: Sequence[ConsumingGroup]) -> None:
     for consumer in consumers:
         group = consumer.group
         row = (group.name, group.state, consumer.member_count, consumer.progress.lag, group.type)
-        rows.append(row[: len(columns)])
+        rows.append(row[: len(columns)])  # This drops the type if the table has no such column.
     progress = [consumer.progress for consumer in consumers]
     print_with_losses(
         columns, rows, [topic.lost for topic in progress], [topic.skipped for topic in progress]
