@@ -1,4 +1,8 @@
-"""The records of a consumer group in `__consumer_offsets`, in Kafka's format.
+"""Converts the state of a consumer group (KIP-848) to and from records in `__consumer_offsets`, in Kafka's format.
+
+The coordinator appends a record for each change of a group, and a new coordinator rebuilds the group by replaying the
+records. Each record holds one `Part` of the group, such as one member's subscription, and replaces the earlier record
+with the same key. A key consists of a key type, the group id and, for some types, a name:
 
 | key type | Kafka's name | key after the group id | value |
 |---|---|---|---|
@@ -9,7 +13,11 @@
 | 8 | ConsumerGroupCurrentMemberAssignment | member id | `Current` |
 | 16 | ConsumerGroupRegularExpression | regular expression | `Resolved` |
 
-All values have version 0. Type 8 has the assignment epochs of KIP-1251 in a tagged field, which Kafka 4.2 ignores.
+A member's *target* (type 7) is what the assignor wants the member to own. Its *current* assignment (type 8) is what the
+member owns so far. The two differ while partitions move from one member to another.
+
+All values have version 0. For each partition, type 8 also stores the member epoch in which the member received the
+partition (KIP-1251). These epochs are in a tagged field, which Kafka 4.2 ignores.
 """
 
 from __future__ import annotations
@@ -26,7 +34,8 @@ from strandline_broker.group.modern.group import GroupEpoch, Part
 from strandline_broker.group.modern.keys import KeyFormat
 from strandline_broker.wire import primitives as p
 
-#: By topic id and partition, the member epoch in which the member received the partition. No topic is empty.
+#: The partitions that a member owns, as `{topic id: {partition: member epoch in which the member received it}}`. A topic
+#: of which the member owns no partition has no entry.
 Owned: TypeAlias = Mapping[bytes, Mapping[int, int]]
 NOTHING: Owned = MappingProxyType({})
 
@@ -40,20 +49,23 @@ KEYS = KeyFormat(
         Part.PATTERN: 16,
     }
 )
+# The first byte of a nullable structure, which says whether the structure's fields follow.
 _NULL, _PRESENT = b"\x00", b"\x01"
 
 
 class ClassicMetadata(NamedTuple):
-    """The session timeout and protocols from a classic member's last JoinGroup."""
+    """What a member that still uses the classic protocol sent in its last JoinGroup request."""
 
     session_timeout_ms: int
     protocols: tuple[tuple[str, bytes], ...]
+    """The name and the metadata of each protocol that the member supports."""
 
 
 class Member(NamedTuple):
     """A member's identity and subscription."""
 
     instance_id: str | None = None
+    """The `group.instance.id` of a static member, or None for a dynamic member."""
     rack_id: str | None = None
     client_id: str = ""
     client_host: str = ""
@@ -61,8 +73,9 @@ class Member(NamedTuple):
     pattern: str = ""
     """The regular expression to which the member subscribes, or empty."""
     rebalance_timeout_ms: int = -1
+    """How long the member may take to revoke partitions, or -1 if it has not sent a value."""
     assignor: str | None = None
-    """The server-side assignor that the member prefers."""
+    """The server-side assignor that the member prefers, or None if it has no preference."""
     classic: ClassicMetadata | None = None
     """None unless the member uses the classic protocol."""
 
@@ -71,30 +84,38 @@ class MemberState(IntEnum):
     """A member's progress towards its target. `reconciliation` has the diagram."""
 
     STABLE = 0
+    """The member has everything that its target contains."""
     UNREVOKED_PARTITIONS = 1
+    """The member must give up partitions before it may move to the next epoch."""
     UNRELEASED_PARTITIONS = 2
+    """The member waits for partitions of its target that other members still own."""
 
 
 class Current(NamedTuple):
-    """A member's epoch, the partitions that it may consume, and those that it was told to revoke but still owns."""
+    """How far a member has come towards its target. The defaults describe a member that is just joining."""
 
     epoch: int = 0
     previous_epoch: int = -1
+    """The member's epoch before `epoch`. A member that has missed a response still sends this one."""
     state: MemberState = MemberState.STABLE
     assigned: Owned = NOTHING
+    """The partitions that the member may consume."""
     revoking: Owned = NOTHING
+    """The partitions that the member was told to give up. It owns them until it confirms that it has done so."""
 
 
 class Resolved(NamedTuple):
-    """The topics that a regular expression matched at `timestamp_ms`, in the cluster's `pattern_version`."""
+    """The topics that a regular expression matched, stored so that a heartbeat need not match all topic names again."""
 
     topics: frozenset[str]
     version: int
+    """The cluster's `pattern_version` at the time of the match. A different version means that `topics` may be outdated."""
     timestamp_ms: int
+    """When the expression was matched."""
 
 
 def encode_value(part: Part, value: Any) -> bytes:
-    """Encode a record value."""
+    """Return the bytes of a record's value. The module's table gives the type that `value` has for each `part`."""
     if part is Part.EPOCH:
         metadata_hash = p.INT64.pack(value.metadata_hash) if value.metadata_hash else None
         body = p.INT32.pack(value.epoch) + codec.first_tag(metadata_hash)
@@ -118,7 +139,7 @@ def encode_value(part: Part, value: Any) -> bytes:
 
 
 def decode_value(part: Part, data: bytes) -> Any:
-    """Decode a record value. Raises ValueError."""
+    """Return the value that `encode_value` has encoded. Raises DecodeError if it is malformed or has an unknown version."""
     reader = Reader(data)
     try:
         version = reader.integer(2)
@@ -141,7 +162,8 @@ def decode_value(part: Part, data: bytes) -> Any:
 
 
 def _encode_member(member: Member) -> bytes:
-    # Kafka reads a missing tag as empty classic metadata, not as null.
+    # The classic metadata is a tagged field. Kafka would read a missing tag as empty metadata, and take the member for a
+    # classic one. The tag is therefore always written, with an explicit null for other members.
     classic = _NULL
     if member.classic is not None:
         timeout_ms, protocols = member.classic
@@ -196,6 +218,7 @@ def _decode_current(reader: Reader) -> Current:
 
 
 def _encode_owned(owned: Owned) -> bytes:
+    """Encode each topic as its id and its partitions, with the partitions' epochs as a parallel array in tag 0."""
     topics = (
         topic_id + codec.int32s(epochs.keys()) + codec.first_tag(codec.int32s(epochs.values()))
         for topic_id, epochs in owned.items()

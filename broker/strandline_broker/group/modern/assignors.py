@@ -1,12 +1,19 @@
-"""The server-side assignors, which give every partition of the subscribed topics to exactly one subscriber.
+"""Decides which member of a consumer group should consume which partition.
+
+With the consumer protocol of KIP-848, the coordinator makes this decision with an *assignor*, which `target` calls. An
+assignor gives every partition of the subscribed topics to exactly one subscriber. There are two:
 
 - `uniform` balances the number of partitions per member, and moves as few partitions as it can.
-- `range` gives each subscriber one contiguous range per topic, so topics with equal partition counts are co-partitioned.
+- `range` gives each subscriber one contiguous range of each topic. If two topics have the same subscribers and partition
+  count, one member gets partition N of both, which an application needs in order to join the topics.
 
-The assignors are generators, so that a large group does not block the event loop. Each `yield` reports an estimate of the
-work since the previous one (see `slices`). The results depend only on the input, not on hash order.
+In this module, a member is identified by its index in the list of subscribers. Its *load* is the number of partitions
+that it has, and its *quota* is the number that it should have. For example, 7 partitions and 3 members give the quotas 3,
+2 and 2. A *draft* is a member's assignment while the assignor is still changing it.
 
-Members are identified by their index in the list of subscribers. A member's *load* is the number of its partitions.
+The assignors are generators, so that the caller can pause them and a large group does not block the event loop. A line
+such as `yield 1 + len(draft)` is no part of the result. It estimates the work since the previous `yield` in units of
+about a microsecond (see `slices`). The results depend only on the input, not on hash order.
 """
 
 from __future__ import annotations
@@ -21,7 +28,8 @@ from strandline_broker.group.modern.slices import Computation
 
 #: Partitions by topic id. No topic has an empty set.
 Assignment: TypeAlias = Mapping[bytes, frozenset[int]]
-#: An assignment under construction. Partitions that the member did not have before come last.
+#: The partitions of one member by topic id. Newly added partitions come last, so `pop` takes those away before it takes
+#: one that the member already consumes.
 _Draft: TypeAlias = dict[bytes, list[int]]
 
 #: Limit on the passes over all topics that balance a group with different subscriptions. A few usually suffice.
@@ -29,11 +37,12 @@ _MAX_BALANCING_ROUNDS = 32
 
 
 class Subscriber(NamedTuple):
-    """A member as assignors see it. Members with equal subscriptions share one `topics` object."""
+    """What an assignor needs to know about a member."""
 
     member_id: str
     instance_id: str | None
     topics: Mapping[bytes, Topic]
+    """The subscribed topics by id. Members with equal subscriptions share one object, so `is` compares subscriptions."""
     previous: Assignment
     """The member's previous target assignment."""
 
@@ -43,7 +52,11 @@ Assignor: TypeAlias = Callable[[Sequence[Subscriber]], Computation[list[Assignme
 
 
 def assign_range(members: Sequence[Subscriber]) -> Computation[list[Assignment]]:
-    """Split each topic into ranges. Static members are ordered by instance id, so their ranges survive restarts."""
+    """Split each topic into one contiguous range of partitions for each subscriber.
+
+    Static members come first, in the order of their instance ids. A restart changes the member id but not the instance
+    id, so a static member gets the same ranges again.
+    """
     order = sorted(
         range(len(members)),
         key=lambda i: (members[i].instance_id is None, members[i].instance_id or members[i].member_id),
@@ -51,6 +64,7 @@ def assign_range(members: Sequence[Subscriber]) -> Computation[list[Assignment]]
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
     topics = yield from subscribers_by_topic(members, order)
     for topic, subscribers in topics:
+        # The first `extra` subscribers get one partition more. Subscribers beyond the partition count get nothing.
         quota, extra = divmod(topic.partition_count, len(subscribers))
         start = 0
         for rank, index in enumerate(subscribers[: topic.partition_count]):
@@ -64,11 +78,11 @@ def assign_range(members: Sequence[Subscriber]) -> Computation[list[Assignment]]
 
 def assign_uniform(members: Sequence[Subscriber]) -> Computation[list[Assignment]]:
     """Keep the previous assignment where it is valid, assign the remaining partitions, and even out the counts."""
-    drafts, taken = yield from _keep_previous(members)
+    drafts, kept_by_topic = yield from _keep_previous(members)
     if all(member.topics is members[0].topics for member in members):
-        yield from _fill_quotas(members, drafts, taken)
+        yield from _fill_quotas(members, drafts, kept_by_topic)
     else:
-        yield from _balance(members, drafts, taken)
+        yield from _balance_mixed_subscriptions(members, drafts, kept_by_topic)
     result: list[Assignment] = []
     for draft in drafts:
         result.append(
@@ -100,28 +114,32 @@ def subscribers_by_topic(
 
 
 def _keep_previous(members: Sequence[Subscriber]) -> Computation[tuple[list[_Draft], dict[bytes, set[int]]]]:
-    """Return the partitions that each member may keep, and all of those by topic.
+    """Start each member's draft with the partitions of its previous target that still exist and that it subscribes to.
 
-    Previous assignments overlap if a failover interrupted the writing of a target. The first member then wins.
+    Return the drafts, and by topic id all partitions that are in some draft.
+
+    Two previous targets can contain the same partition, if a failover interrupted the writing of the targets. The member
+    that comes first then keeps the partition.
     """
     drafts: list[_Draft] = []
-    taken: dict[bytes, set[int]] = {}
+    kept_by_topic: dict[bytes, set[int]] = {}
     for member in members:
         draft: _Draft = {}
         for topic_id, partitions in member.previous.items():
             topic = member.topics.get(topic_id)
             if topic is not None:
-                others = taken.setdefault(topic_id, set())
+                others = kept_by_topic.setdefault(topic_id, set())
                 draft[topic_id] = sorted(p for p in partitions - others if 0 <= p < topic.partition_count)
                 others.update(draft[topic_id])
             yield 2 + len(partitions) // 4
         drafts.append(draft)
         yield 1
-    return drafts, taken
+    return drafts, kept_by_topic
 
 
-def _unassigned(topic: Topic, taken: Mapping[bytes, set[int]]) -> list[int]:
-    kept = taken.get(topic.topic_id, ())
+def _unassigned(topic: Topic, kept_by_topic: Mapping[bytes, set[int]]) -> list[int]:
+    """Return the partitions of a topic that no member has kept. `kept_by_topic` comes from `_keep_previous`."""
+    kept = kept_by_topic.get(topic.topic_id, ())
     if len(kept) == topic.partition_count:
         return []
     return [partition for partition in range(topic.partition_count) if partition not in kept]
@@ -136,14 +154,19 @@ def _count_loads(drafts: Sequence[_Draft]) -> Computation[list[int]]:
 
 
 def _fill_quotas(
-    members: Sequence[Subscriber], drafts: list[_Draft], taken: Mapping[bytes, set[int]]
+    members: Sequence[Subscriber], drafts: list[_Draft], kept_by_topic: Mapping[bytes, set[int]]
 ) -> Computation[None]:
-    """Balance members with equal subscriptions. Their counts differ by at most one, with the fewest possible moves."""
+    """Complete the drafts of members that all have the same subscription.
+
+    Any member can take any partition, so the quotas are known in advance and differ by at most one. Members above their
+    quota release the surplus, and members below it receive the released and the unassigned partitions. This moves the
+    fewest possible partitions.
+    """
     if not members:
         return
     free: list[tuple[bytes, int]] = []
     for topic in members[0].topics.values():
-        free += ((topic.topic_id, partition) for partition in _unassigned(topic, taken))
+        free += ((topic.topic_id, partition) for partition in _unassigned(topic, kept_by_topic))
         yield 1 + topic.partition_count // 8
     loads = yield from _count_loads(drafts)
     quota, extra = divmod(sum(loads) + len(free), len(members))
@@ -169,7 +192,10 @@ def _fill_quotas(
 
 
 def _release(draft: _Draft, count: int) -> Computation[list[tuple[bytes, int]]]:
-    """Remove `count` partitions from a draft, each from the topic of which it has the most."""
+    """Remove `count` partitions from a draft, and return them as sorted (topic id, partition) pairs.
+
+    Each partition is taken from the topic of which the draft has the most, so the member keeps a mix of topics.
+    """
     # `heapq` puts the smallest entry first, so the sizes are negated.
     largest = [(-len(partitions), topic_id) for topic_id, partitions in draft.items()]
     heapq.heapify(largest)
@@ -182,10 +208,15 @@ def _release(draft: _Draft, count: int) -> Computation[list[tuple[bytes, int]]]:
     return sorted(released)
 
 
-def _balance(
-    members: Sequence[Subscriber], drafts: list[_Draft], taken: Mapping[bytes, set[int]]
+def _balance_mixed_subscriptions(
+    members: Sequence[Subscriber], drafts: list[_Draft], kept_by_topic: Mapping[bytes, set[int]]
 ) -> Computation[None]:
-    """Balance members with different subscriptions, until no single move brings two members closer together."""
+    """Complete the drafts of members whose subscriptions differ.
+
+    There are no fixed quotas here, because a member can take only partitions of its own topics. Each unassigned partition
+    first goes to the subscriber with the lowest load. After that, each round passes over all topics and moves partitions
+    to less loaded subscribers. The rounds end when one of them moves nothing, or at `_MAX_BALANCING_ROUNDS`.
+    """
     topics = yield from subscribers_by_topic(members, range(len(members)))
     # Topics with few subscribers leave little choice, so they are placed first.
     topics.sort(key=lambda entry: (len(entry[1]), entry[0].name))
@@ -194,7 +225,7 @@ def _balance(
         lightest = [(loads[index], index) for index in subscribers]
         heapq.heapify(lightest)
         yield 1 + len(subscribers) // 4 + topic.partition_count // 16
-        for partition in _unassigned(topic, taken):
+        for partition in _unassigned(topic, kept_by_topic):
             _, index = lightest[0]
             drafts[index].setdefault(topic.topic_id, []).append(partition)
             loads[index] += 1
@@ -224,7 +255,7 @@ def _even_out(
         negative_giver_load, giver = heapq.heappop(heaviest)
         taker_load, taker = lightest[0]
         if -negative_giver_load - taker_load <= 1:
-            break
+            break  # a move would not bring the two loads closer together
         drafts[taker].setdefault(topic_id, []).append(drafts[giver][topic_id].pop())
         loads[giver] -= 1
         loads[taker] += 1

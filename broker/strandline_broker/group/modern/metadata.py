@@ -1,7 +1,13 @@
-"""The topics and group configs of the cluster, as all group shards of a broker see them.
+"""The facts about the cluster that consumer groups and share groups depend on: its topics and the groups' configs.
 
-The coordinator layer keeps one `ClusterMetadata` current. Groups compare its version counters on each heartbeat, so a
-change costs nothing for a group until one of its members sends a request.
+A group needs a new assignment when a subscribed topic is created, is deleted or gets more partitions. The broker does not
+notify the groups of such a change. Instead, `coordinator.groups` updates one `ClusterMetadata`, which all groups of the
+broker share, and each group checks it during a heartbeat:
+
+1. If `version` is the same as at the last check, no topic has changed.
+2. Otherwise the group computes `hash_of` its subscribed topics. If the hash differs too, the change concerns this group.
+
+A change therefore costs nothing for a group until one of its members sends a request.
 """
 
 from __future__ import annotations
@@ -28,19 +34,24 @@ class Topic(NamedTuple):
 
 
 class ClusterMetadata:
-    """Topics by name and id, the ids of recently purged topics, and group configs by group id.
-
-    `version` changes with every change of a topic. `pattern_version` changes when a regular expression may match more
-    topics than before. It is stored in records, so each process should start it at a different value.
-    """
+    """The current topics and group configs, with counters from which a group can tell that they have changed."""
 
     def __init__(self, pattern_version: int = 0) -> None:
+        """Start without topics. Each process should pass a different `pattern_version`, such as the current time.
+
+        Groups store that version in their records. If two processes counted from the same value, a version that one of
+        them had stored could pass for a current one in the other.
+        """
         self.by_name: dict[str, Topic] = {}
         self.by_id: dict[bytes, Topic] = {}
         self.group_configs: Mapping[str, Mapping[str, str]] = {}
+        """By group id, the configs that are set for that group, such as `consumer.session.timeout.ms`."""
         self.purged_ids: Collection[UUID] = ()
+        """The topics that were recently purged. Unlike a topic that is only deleted, these cannot be undeleted."""
         self.version = 0
+        """Increases with every change of a topic."""
         self.pattern_version = pattern_version
+        """Increases when groups must match their regular expressions again, because of a new topic or changed ACLs."""
 
     def put_topic(self, name: str, topic_id: bytes, partition_count: int) -> None:
         """Add or update a topic."""
@@ -54,6 +65,7 @@ class ClusterMetadata:
         self.by_id[topic_id] = topic
         self.version += 1
         if old is None or old.topic_id != topic_id:
+            # The topic is new, or was deleted and created again. More partitions alone would not change any match.
             self.pattern_version += 1
 
     def remove_topic(self, name: str) -> None:
@@ -74,7 +86,10 @@ class ClusterMetadata:
         return (total + _HALF_INT64) % (2 * _HALF_INT64) - _HALF_INT64
 
     def milliseconds(self, group_id: str, config: str, default: int) -> int:
-        """Return the value of a group config, or `default` if the group has no valid value."""
+        """Return the duration that a group has set for the config with the name `config`.
+
+        Return `default` if the group has not set it, or if the value is not a positive 32-bit integer.
+        """
         text = self.group_configs.get(group_id, {}).get(config, "")
         if not text.isdecimal():
             return default

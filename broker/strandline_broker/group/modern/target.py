@@ -1,11 +1,20 @@
-"""Computes and writes a group's target assignment when the group epoch is ahead of the assignment epoch.
+"""Computes and stores a group's target assignment, which says which partitions each member should consume.
 
-A small group gets its target within the heartbeat that finds it outdated, as in Kafka. For a large group the work continues
-on a timer, slice by slice. The group stays in the state Assigning meanwhile, and its members follow the previous target.
+The target is outdated when the group epoch is ahead of the assignment epoch (see `ModernGroup`). Heartbeats call
+`update_target`, which then takes these steps:
 
-The members' records may span several batches, and the assignment epoch is written last. A partly written target is safe,
-because a member receives a partition only after its previous owner has released it. It is also temporary, because the
-assignment epoch stays behind until a complete target is written.
+1. Copy the members and their previous targets, and run the group's assignor on the copy.
+2. Write a record for each member whose target has changed.
+3. Write the new assignment epoch, which marks the target as complete.
+
+For a large group, these steps would block the event loop. They therefore run in *slices* of a few milliseconds (see
+`slices`). A small group needs one slice and gets its target within the heartbeat, as in Kafka. For a large group, a timer
+runs the remaining slices. The group stays in the state Assigning meanwhile, and its members follow the previous target.
+
+Each slice appends its own batch, so a failover can leave only some members with a new target. Two targets may then
+contain the same partition. This is safe, because a member of a consumer group receives a partition only after the
+previous owner has released it. It is also temporary, because step 3 is missing and the next heartbeat computes the target
+again.
 """
 
 from __future__ import annotations
@@ -20,9 +29,10 @@ from strandline_broker.group.modern.metadata import Topic
 from strandline_broker.group.modern.slices import SLICE_WORK, Computation, run_slice
 from strandline_broker.group.outbox import Outbox
 
+#: The first element of the key of the timer that runs a group's next slice.
 ASSIGN = "assign"
 
-# Work, in the units of `slices`, to encode and append one record, and each topic in it.
+# The estimated work to encode and append one record, and each topic in it. One unit is about a microsecond.
 _RECORD_WORK = 25
 _TOPIC_WORK = 3
 
@@ -36,7 +46,8 @@ def update_target(group: ModernGroup[Any], out: Outbox) -> None:
         return
     group.target_update = TargetUpdate(group).run_slice
     continue_target(group, out)
-    # A member cannot be told to stay at epoch 0, so the first target of a group is never deferred.
+    # A group without any target has the assignment epoch 0, and a member that sends epoch 0 asks to join. The response
+    # cannot tell a member to stay at that epoch, so the first target is completed now, however many slices it takes.
     while group.assignment_epoch == 0:
         continue_target(group, out)
 
@@ -46,7 +57,8 @@ def continue_target(group: ModernGroup[Any], out: Outbox) -> None:
     update = group.target_update
     if update is None:
         return
-    # A computation that raises an exception is dropped, so that the next heartbeat starts a new one.
+    # The computation is put back only after the slice has returned. If the slice raises an exception, the computation is
+    # thus dropped, and the next heartbeat starts a new one.
     group.target_update = None
     is_finished = update(out)
     if not is_finished:
@@ -55,17 +67,21 @@ def continue_target(group: ModernGroup[Any], out: Outbox) -> None:
 
 
 class TargetUpdate:
-    """The computation of the target assignment for one group epoch."""
+    """The computation of the target assignment for one group epoch.
+
+    It works on a copy of the members, because the group can change between two slices. Such a change raises the group
+    epoch, so the result is outdated when it is complete, and another computation follows.
+    """
 
     def __init__(self, group: ModernGroup[Any]) -> None:
         self._group = group
         self._epoch = group.epoch
-        self._computation = self._compute(group.members.copy(), group.targets.copy())
+        self._computation = self._compute_changes(group.members.copy(), group.targets.copy())
         # None until the computation has finished. After that, the changes that are not written yet.
         self._changes: _Changes | None = None
 
     def run_slice(self, out: Outbox) -> bool:
-        """Continue, and return whether the target is completely written."""
+        """Continue to compute the target or, once it is known, to write it. Return whether it is completely written."""
         if self._changes is None:
             self._changes = run_slice(self._computation)
             if self._changes is None:
@@ -87,9 +103,16 @@ class TargetUpdate:
         )
         return True
 
-    def _compute(self, members: dict[str, Any], targets: dict[str, Assignment]) -> Computation[_Changes]:
+    def _compute_changes(
+        self, members: dict[str, Any], targets: dict[str, Assignment]
+    ) -> Computation[_Changes]:
+        """Describe the members to the assignor, run it, and return the members whose target differs from `targets`.
+
+        Each `yield` reports an estimate of the work since the previous one, so that the caller can end the slice.
+        """
         group = self._group
-        # Each topic is looked up once, so that all members see the same partition count.
+        # A topic can get more partitions between two slices. The first lookup of each name is kept, so that all members
+        # see the same partition count. None stands for a topic that does not exist.
         topics_by_name: dict[str, Topic | None] = {}
         # Members with the same topic names share one dictionary, which the assignors recognize by its identity.
         subscriptions: dict[frozenset[str], dict[bytes, Topic]] = {}

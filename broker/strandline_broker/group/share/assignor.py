@@ -1,13 +1,20 @@
-"""The `simple` assignor of share groups, which gives a partition to several members if there are too few partitions.
+"""The `simple` assignor, which decides which members of a share group fetch from which partitions.
 
-Topics with the same subscribers form a pool. In a pool with M members and P partitions, each partition goes to ceil(M / P)
-members, and the members' counts differ by at most one. Within those rules, members keep their previous partitions.
+Unlike a consumer group, a share group lets several members consume one partition. The assignor uses this to give every
+member work even if there are more members than partitions.
 
-For example, 5 members and 2 partitions give 3 members for each partition. One member gets both partitions, and the other
-members get one each. A member's list of partitions is its *share*, and the *quota* is the size of the smaller shares.
+Topics that have the same subscribers form a *pool*, and each pool is assigned by itself. A member's list of partitions
+from a pool is its *share*. In a pool with M members and P partitions, these rules apply:
 
-The result depends only on the input, not on hash order. Each `yield` reports an estimate of the work since the previous one
-(see `modern.slices`).
+1. Each partition goes to ceil(M / P) members. A partition has a *vacancy* for each member that it still lacks.
+2. The sizes of the shares differ by at most one. The smaller size is the *quota*.
+3. Within those rules, members keep their previous partitions.
+
+For example, with 5 members and 2 partitions, each partition goes to 3 members. That makes 6 vacancies for 5 members, so
+the quota is 1. One member gets both partitions, and the other members get one each.
+
+The functions are generators, so that a large group does not block the event loop. Each `yield` reports an estimate of the
+work since the previous one (see `modern.slices`). The result depends only on the input, not on hash order.
 
 Source: Kafka 4.2, `SimpleAssignor`, for the number of members per partition.
 """
@@ -28,8 +35,12 @@ _Partition: TypeAlias = tuple[int, bytes]
 
 
 def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation[list[Assignment]]:
-    """Assign the `assignable` partitions of the topics to which the members subscribe."""
-    # By the indexes of the subscribers, the partitions of their pool.
+    """Return an assignment for each of the members, in the same order.
+
+    `assignable` has the partitions for which the share coordinators have initialized the group's state. Other partitions
+    are left out, because no member could fetch from them yet.
+    """
+    # The key of a pool is the positions of its subscribers in `members`. The value is its partitions by topic id.
     pools: dict[tuple[int, ...], dict[bytes, frozenset[int]]] = {}
     subscribed_topics = yield from subscribers_by_topic(members, range(len(members)))
     for topic, subscribers in subscribed_topics:
@@ -38,6 +49,7 @@ def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation
             pools.setdefault(tuple(subscribers), {})[topic.topic_id] = ready
         yield 1 + (len(subscribers) + topic.partition_count) // 16
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
+    # The number of partitions that each member has received from the pools so far.
     loads = [0] * len(members)
     for indexes, topics in pools.items():
         # Members with few partitions from the earlier pools are the first to get one more than the quota.
@@ -54,10 +66,11 @@ def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation
 
 
 def _assign_pool(topics: Assignment, previous: Sequence[Assignment]) -> Computation[list[list[_Partition]]]:
-    """Return the partitions of each member of a pool."""
+    """Return the share of each member of a pool, in the order of `previous`, which has their previous assignments."""
     partition_count = sum(map(len, topics.values()))
     member_count = len(previous)
     members_per_partition = (member_count + partition_count - 1) // partition_count
+    # When every member has its quota, `extra` vacancies remain, so that many members get one partition more.
     quota, extra = divmod(members_per_partition * partition_count, member_count)
     # The number of members that each partition still needs.
     vacancies: dict[_Partition, int] = {}
@@ -77,8 +90,9 @@ def _assign_pool(topics: Assignment, previous: Sequence[Assignment]) -> Computat
                 if len(share) + 1 < quota:
                     below_quota.append(share)
             else:
-                # Skip the members that already have this partition. The search ends, because at least M - P + 2 members
-                # are left here, and fewer than ceil(M / P) of them have it.
+                # A member must not get the same partition twice, so skip the members that already have it. The loop ends,
+                # because at least M - P + 2 members are still in `at_quota`, and fewer than ceil(M / P) of them have this
+                # partition.
                 while members_per_partition > 1 and partition in at_quota[0]:
                     at_quota.rotate(-1)
                 share = at_quota.popleft()
@@ -90,20 +104,25 @@ def _assign_pool(topics: Assignment, previous: Sequence[Assignment]) -> Computat
 def _keep_previous(
     previous: Sequence[Assignment], vacancies: dict[_Partition, int], quota: int, extra: int
 ) -> Computation[list[list[_Partition]]]:
-    """Return the partitions that each member keeps, and fill their vacancies. `extra` members may keep `quota` + 1."""
+    """Return the previous partitions that each member keeps, and subtract them from `vacancies`.
+
+    The first pass lets each member keep up to `quota` partitions that still have a vacancy. The second pass lets up to
+    `extra` members keep one more. With that order, one member's extra partition never displaces a partition within
+    another member's quota.
+    """
     shares: list[list[_Partition]] = []
     surpluses: list[list[_Partition]] = []
     for assignment in previous:
-        held: list[_Partition] = []
+        keepable: list[_Partition] = []
         for topic_id, partitions in assignment.items():
-            held += [(index, topic_id) for index in partitions if vacancies.get((index, topic_id))]
+            keepable += [(index, topic_id) for index in partitions if vacancies.get((index, topic_id))]
             yield 1 + len(partitions)
-        held.sort()
-        shares.append(held[:quota])
-        surpluses.append(held[quota:])
+        keepable.sort()
+        shares.append(keepable[:quota])
+        surpluses.append(keepable[quota:])
         for partition in shares[-1]:
             vacancies[partition] -= 1
-        yield 1 + len(held) // 2
+        yield 1 + len(keepable) // 2
     for share, surplus in zip(shares, surpluses, strict=True):
         for partition in surplus:
             if not extra:

@@ -1,7 +1,14 @@
-"""The state of a share group: its members, their assignments, and the topics for which it has share state.
+"""What the group coordinator knows about one share group (KIP-932): its members, assignments and topics.
 
-The group is Empty or Stable. Members never wait for each other, because any number of them may consume one partition. An
+The members of a share group consume records like workers from a queue, and any number of them may consume one partition.
+A member therefore never waits for another member to release a partition, and the group is only ever Empty or Stable. An
 empty group never expires.
+
+Which records the group has consumed is its *share state*. The share coordinators store that state for each partition, and
+they must initialize it before a member can fetch. This class only tracks for which partitions they have done so. A
+partition is *assignable* once its state is initialized, and a subscribed partition is *unready* until then.
+
+`heartbeat` changes the members and their assignments, and `lifecycle` changes the list of partitions with state.
 
 Source: Kafka 4.2, `ShareGroup`.
 """
@@ -39,13 +46,16 @@ class ShareGroup(ModernGroup[Member]):
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         super().__init__(group_id, cluster)
+        # The topics for which the group has share state, or is initializing or deleting it.
         self.state_topics: StateTopics = {}
         # The partitions whose state is initialized and is not being reset.
         self.assignable: Assignment = {}
+        # By member id, the member's epoch and the partitions that it was last told to consume.
         self._current: dict[str, Current] = {}
+        # Estimates of the memory for the members and for the partitions in `state_topics`. See `count_members`.
         self._members_bytes = 0
         self._state_bytes = 0
-        # Reset to None when the members or the state topics change.
+        # The cached result of `unready`. It is reset to None when the members or the state topics change.
         self._unready: _Unready | None = None
         # When the members began to wait for state or for a target. See `track_wait`.
         self._waiting_since_ms: int | None = None
@@ -65,19 +75,23 @@ class ShareGroup(ModernGroup[Member]):
         elif part is Part.STATE_TOPICS:
             previous = self.state_topics
             self.state_topics = value or {}
-            self._index_state()
+            self._derive_from_state_topics()
         else:
             previous = super().apply(part, name, value)
             if part is Part.MEMBER:
-                self._members_bytes += _size_of(name, value) - _size_of(name, previous)
+                self._members_bytes += _estimate_member_bytes(name, value) - _estimate_member_bytes(
+                    name, previous
+                )
                 self._unready = None
                 if not self.members:
                     self._waiting_since_ms = None
         return previous
 
-    def _index_state(self) -> None:
+    def _derive_from_state_topics(self) -> None:
+        """Recompute everything that is derived from `state_topics`."""
         assignable = {}
         for topic_id, topic in self.state_topics.items():
+            # A partition that is being reset or repaired is in both sets, and must not be assigned meanwhile.
             ready = topic.initialized - topic.initializing
             if ready:
                 assignable[topic_id] = ready
@@ -87,7 +101,11 @@ class ShareGroup(ModernGroup[Member]):
         self._unready = None
 
     def write_tombstones(self, out: Outbox) -> None:
-        """Append a tombstone for every record of the group, in the order that Kafka requires. The state is unchanged."""
+        """Append a tombstone for every record of the group, in order to delete the group from the log.
+
+        The tombstones are in the order that Kafka requires. They are not applied, so this object stays as it is and can
+        be used again if the append fails.
+        """
         for part, names in (
             (Part.CURRENT, self._current),
             (Part.TARGET, self.targets),
@@ -100,12 +118,18 @@ class ShareGroup(ModernGroup[Member]):
                 out.record(key, None)
 
     def track_wait(self, now_ms: int) -> int | None:
-        """Return for how many milliseconds members have waited for state or for a target, or None if they do not wait."""
+        """Return for how many milliseconds the members have been waiting for partitions, or None if they are not waiting.
+
+        Members wait while a subscribed partition is unready or a target assignment is being computed. The first call that
+        finds them waiting starts the measurement, and the first call that does not ends it. The caller uses the result to
+        shorten the heartbeat interval.
+        """
         if not self.unready() and self.target_update is None:
             self._waiting_since_ms = None
             return None
         if self._waiting_since_ms is None:
             self._waiting_since_ms = now_ms
+        # The difference is negative if the clock was set back.
         return abs(now_ms - self._waiting_since_ms)
 
     # -- queries -------------------------------------------------------------------------------------------------
@@ -123,7 +147,7 @@ class ShareGroup(ModernGroup[Member]):
         return partial(assignor.assign, self.assignable)
 
     def lists(self, topic_id: bytes, partition: int) -> bool:
-        """Whether a partition's state is initialized or being initialized."""
+        """Return whether `state_topics` lists a partition, because its state is initialized or is being initialized."""
         topic = self.state_topics.get(topic_id)
         return topic is not None and (partition in topic.initialized or partition in topic.initializing)
 
@@ -152,10 +176,13 @@ class ShareGroup(ModernGroup[Member]):
     def member_bytes(self, member_id: str) -> int | None:
         """Return the size of a member's metadata, or None if there is no such member."""
         member = self.members.get(member_id)
-        return None if member is None else _size_of(member_id, member)
+        return None if member is None else _estimate_member_bytes(member_id, member)
 
     def count_members(self) -> tuple[int, int]:
-        """Return the number of members, and the size of their metadata and of the list of partitions."""
+        """Return the number of members and the group's estimated size in bytes, for the coordinator's limits.
+
+        The size covers the members' metadata and a fixed amount for each partition that has share state.
+        """
         return len(self.members), self._members_bytes + self._state_bytes
 
     def describe(self) -> MutableBody:
@@ -182,7 +209,8 @@ class ShareGroup(ModernGroup[Member]):
         }
 
 
-def _size_of(member_id: str, member: Member | None) -> int:
+def _estimate_member_bytes(member_id: str, member: Member | None) -> int:
+    """Estimate a member's memory from the lengths of the strings that its client has chosen. An absent member has 0."""
     if member is None:
         return 0
     return sum(map(len, (member_id, member.rack_id or "", member.client_id, *member.topic_names)))

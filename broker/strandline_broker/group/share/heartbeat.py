@@ -1,7 +1,14 @@
-"""ShareGroupHeartbeat, with which a member joins, stays in and leaves a share group (KIP-932), and the members' sessions.
+"""Handles ShareGroupHeartbeat, the one request with which a member joins, stays in and leaves a share group (KIP-932).
 
-Epoch 0 joins and -1 leaves. Every other heartbeat stores the member's subscription, computes the target assignment if it is
-outdated, and gives the member its whole target at once.
+The member epoch in the request says what the member wants. It is 0 to join, -1 to leave, and otherwise the epoch from the
+last response. Unless the member leaves, the coordinator takes these steps:
+
+1. Store the member's subscription, and raise the group epoch if the subscription has changed.
+2. Compute the *target*, which is the set of partitions that each member should consume, if it is outdated.
+3. Give the member its whole target at once. Members may share a partition, so no other member has to release it first.
+4. Restart the member's session timer. If that timer expires, `on_timer` removes the member.
+
+The functions do no I/O. They add records and timers to an `Outbox`, which the caller carries out.
 
 Source: Kafka 4.2, `GroupMetadataManager.shareGroupHeartbeat`, `GroupCoordinatorService`, `KafkaApis`.
 """
@@ -21,21 +28,23 @@ from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.group.share.records import Current, Member
 from strandline_broker.machine import TimerKey
 
+#: The first element of a session timer's key, which is (SESSION, group id, member id).
 SESSION = "share-session"
 #: The length of a UUID as text.
 _MAX_MEMBER_ID_LENGTH = 36
-#: The first heartbeat interval of a member that waits for partitions.
+#: The shortest heartbeat interval, which a member gets when the wait for its partitions has just begun.
 _MIN_INTERVAL_MS = 50
 
 
 def validate(request: ShareHeartbeatRequest) -> None:
     """Check the fields that do not depend on the group. Raises KafkaError(INVALID_REQUEST)."""
-    problem = _problem(request)
+    problem = _find_invalid_field(request)
     if problem is not None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
 
 
-def _problem(request: ShareHeartbeatRequest) -> str | None:
+def _find_invalid_field(request: ShareHeartbeatRequest) -> str | None:
+    """Return the error message for the first invalid field, or None if the request is valid."""
     if not 0 < len(request.member_id) <= _MAX_MEMBER_ID_LENGTH:
         return "Invalid member id in the request."
     texts = {"MemberId": request.member_id, "GroupId": request.group_id, "RackId": request.rack_id}
@@ -64,22 +73,25 @@ def heartbeat(groups: GroupRegistry, request: ShareHeartbeatRequest, out: Outbox
     if epoch == LEAVE_EPOCH:
         _remove_member(group, member_id, "it has left", out)
         return consumer_heartbeat(member_id, LEAVE_EPOCH, 0, None)
-    before = group.current(member_id)
-    _check_epoch(before, epoch)
+    initial = group.current(member_id)
+    _check_epoch(initial, epoch)
     resubscribed = _update_subscription(group, request, out)
     target.update_target(group, out)
-    if resubscribed or before.epoch != group.assignment_epoch:
-        _reconcile(group, member_id, out)
+    if resubscribed or initial.epoch != group.assignment_epoch:
+        _assign_target(group, member_id, out)
     renew_sessions(group, [member_id], out)
     current = group.current(member_id)
-    # A client sends its subscription after an error or a timeout, when it may have missed a response.
-    may_be_outdated = request.topic_names is not None or epoch != before.epoch
-    has_changed = current is not before and current.assigned != before.assigned
+    # To keep responses small, the assignment is sent only if the member may not have it. A member may have missed a
+    # response if it sends another epoch than its current one, or if it sends its subscription, which a client does again
+    # after an error or a timeout.
+    may_be_outdated = request.topic_names is not None or epoch != initial.epoch
+    has_changed = current is not initial and current.assigned != initial.assigned
     assignment = current.assigned if may_be_outdated or has_changed else None
     return consumer_heartbeat(member_id, current.epoch, _next_interval_ms(group, out), assignment)
 
 
 def _check_new_member(group: ShareGroup, request: ShareHeartbeatRequest, out: Outbox) -> None:
+    """Raise KafkaError unless a member that the group does not know is asking to join, and the group has room for it."""
     limit = out.config.share_max_size
     if request.member_epoch != LEAVE_EPOCH and len(group.members) >= limit:
         raise KafkaError(
@@ -94,7 +106,11 @@ def _check_new_member(group: ShareGroup, request: ShareHeartbeatRequest, out: Ou
 
 
 def _check_epoch(current: Current, epoch: int) -> None:
-    """Accept the member's epoch, its previous epoch in case it has missed a response, and 0 so that it can rejoin."""
+    """Raise KafkaError(FENCED_MEMBER_EPOCH) if a heartbeat has an epoch that the member cannot rightly have.
+
+    Besides its current epoch, a member may send its previous one, because it may have missed the response with the new
+    epoch. It may also send 0 in order to join again.
+    """
     if epoch in (current.epoch, current.previous_epoch, JOIN_EPOCH):
         return
     comparison = f"member epoch ({epoch}) than the one known by the group coordinator ({current.epoch})"
@@ -116,6 +132,7 @@ def _update_subscription(group: ShareGroup, request: ShareHeartbeatRequest, out:
             f"group {quoted(group.group_id)}: member {quoted(member_id)} joins from {request.client_host}"
         )
     old = group.members.get(member_id) or Member()
+    # A client omits the subscription and the rack if they are unchanged.
     names = old.topic_names if request.topic_names is None else request.topic_names
     new = Member(request.rack_id or old.rack_id, request.client_id, request.client_host, names)
     if new != old:
@@ -125,11 +142,11 @@ def _update_subscription(group: ShareGroup, request: ShareHeartbeatRequest, out:
     return resubscribed
 
 
-def _reconcile(group: ShareGroup, member_id: str, out: Outbox) -> None:
-    """Give a member its target.
+def _assign_target(group: ShareGroup, member_id: str, out: Outbox) -> None:
+    """Move a member to the group's assignment epoch, and make its target its current assignment.
 
-    While a newer target is being computed, the stored one may have partitions that the member must not get. Those are
-    omitted.
+    While a newer target is being computed, the stored one can be outdated. The member therefore does not get partitions
+    whose topic is deleted or no longer subscribed, or whose share state is not ready.
     """
     subscribed_names = group.members[member_id].topic_names
     assigned = {}
@@ -148,7 +165,12 @@ def _reconcile(group: ShareGroup, member_id: str, out: Outbox) -> None:
 
 
 def _next_interval_ms(group: ShareGroup, out: Outbox) -> int:
-    """Return the heartbeat interval. It is short while an assignment is on its way, and grows if that takes long."""
+    """Return how long the member should wait before its next heartbeat.
+
+    A member learns of new partitions only from a heartbeat's response, so the normal interval would delay its start.
+    While the group waits for partitions, the interval is a quarter of the time waited so far. A short wait is thus
+    noticed quickly, and a long one does not cause a flood of heartbeats.
+    """
     interval_ms = group.heartbeat_interval_ms(out.config)
     waited_ms = group.track_wait(out.now_ms)
     if waited_ms is None:
@@ -164,7 +186,10 @@ def renew_sessions(group: ShareGroup, member_ids: Iterable[str], out: Outbox) ->
 
 
 def on_timer(group: ShareGroup, key: TimerKey, out: Outbox) -> None:
-    """Handle a timer with the group's id. Timers of an earlier group of another type are ignored."""
+    """Handle an expired timer: continue the computation of the target, or remove a member whose session has expired.
+
+    Timers are found by group id, and a deleted group of another type may have had the same id. Its timers are ignored.
+    """
     if key[0] == target.ASSIGN:
         target.continue_target(group, out)
     elif key[0] == SESSION and key[2] in group.members:
@@ -174,6 +199,7 @@ def on_timer(group: ShareGroup, key: TimerKey, out: Outbox) -> None:
 def _remove_member(group: ShareGroup, member_id: str, reason: str, out: Outbox) -> None:
     out.note(f"group {quoted(group.group_id)}: removing member {quoted(member_id)}, because {reason}")
     out.cancel((SESSION, group.group_id, member_id))
+    # If the append fails, the removal is undone. The member then needs a session timer again, or it would never expire.
     out.when_failed(lambda _, out: renew_sessions(group, [member_id], out))
     for part in (Part.CURRENT, Part.TARGET, Part.MEMBER):
         group.write(part, member_id, None, out)

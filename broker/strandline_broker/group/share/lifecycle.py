@@ -1,13 +1,23 @@
-"""Decides which share state a group initializes and deletes, and records the progress in its `StateTopics`.
+"""Decides when the share state of a group is initialized and deleted, and records the progress of that work.
+
+*Share state* says which records of a partition a share group has consumed. The share coordinators store it, often on
+other brokers than the group's coordinator. The group only keeps a list, its `StateTopics`, of the stage that each
+partition is in:
 
     (no state) ──subscribed──▶ initializing ──▶ initialized ──offsets or group deleted──▶ deleting ──▶ (no state)
                                      ▲───reset or lost───┘
 
-Every change has three steps. A `begin` function writes the intent and returns a `StateChange`. Once that record is
-committed, `coordinator.share_lifecycle` calls the share coordinators. `finish` then records the calls that succeeded. After
-a failure or a failover, the `resume` functions continue from the intent. The caller runs one change per group at a time.
+The list and the share state cannot change atomically, so every change has three steps:
 
-A deleted topic keeps its entry, because it may be undeleted. The entry is dropped when the topic is purged.
+1. A function whose name starts with `begin` marks partitions as initializing or deleting, and returns a `StateChange`.
+2. When that record is committed, `coordinator.share_lifecycle` sends the requests to the share coordinators.
+3. `finish` records which requests have succeeded.
+
+After a failure or a failover, the marks from step 1 are still there, and `resume_initializations` and `resume_deletions`
+repeat the change. The caller runs one change per group at a time.
+
+A deleted topic keeps its entry in the list, because an administrator may undelete it. The entry is dropped when the topic
+is *purged*, which is its permanent removal.
 
 Source: Kafka 4.2, `GroupMetadataManager`, `GroupCoordinatorService`.
 """
@@ -59,9 +69,16 @@ def has_pending(group: ShareGroup) -> bool:
 
 
 def pending_initializations(group: ShareGroup) -> set[TopicIdPartition]:
-    """Return the partitions that are subscribed, were added to a topic with state, or were left unfinished.
+    """Return the partitions whose share state still has to be initialized.
 
-    Added partitions need no member, so the lag and the snapshots of a stopped group include them.
+    There are three kinds of them:
+
+    - partitions to which a member subscribes, and which have no state yet;
+    - partitions whose initialization began but did not finish;
+    - partitions that were added to a topic for which the group already has state.
+
+    The last kind is initialized even if the group has no members, so that the lag and the snapshots of a stopped group
+    include the new partitions. A topic whose state is being deleted is left out until the deletion has finished.
     """
     wanted = dict(group.unready())
     for topic_id, topic in group.state_topics.items():
@@ -83,14 +100,14 @@ def pending_deletions(group: ShareGroup) -> list[bytes]:
 
 
 def resume_initializations(group_id: str, groups: GroupRegistry, out: Outbox) -> StateChange:
-    """Initialize the pending partitions."""
+    """Begin a change that initializes all `pending_initializations`. The entries of purged topics are dropped first."""
     group = groups.share_group(group_id)
     forget_purged(group, out)
     return _begin_initializing(group, pending_initializations(group), {}, out)
 
 
 def resume_deletions(group_id: str, groups: GroupRegistry, out: Outbox) -> StateChange:
-    """Continue the unfinished deletions."""
+    """Begin a change that repeats all `pending_deletions`. The entries of purged topics are dropped first."""
     group = groups.share_group(group_id)
     forget_purged(group, out)
     return _begin_deleting(group, pending_deletions(group), out)
@@ -99,7 +116,10 @@ def resume_deletions(group_id: str, groups: GroupRegistry, out: Outbox) -> State
 def begin_repair(
     group_id: str, lost: Collection[TopicIdPartition], groups: GroupRegistry, out: Outbox
 ) -> StateChange:
-    """Initialize partitions again, because their share coordinator has no state for them."""
+    """Begin to initialize the `lost` partitions again, because their share coordinator has no state for them.
+
+    A partition that is not assignable is ignored, because the group does not expect it to have usable state.
+    """
     group = groups.share_group(group_id)
     listed = [(topic_id, index) for topic_id, index in lost if index in group.assignable.get(topic_id, ())]
     return _begin_initializing(group, listed, {}, out)
@@ -108,16 +128,20 @@ def begin_repair(
 def begin_reset(
     group_id: str, start_offsets: Mapping[TopicIdPartition, int], groups: GroupRegistry, out: Outbox
 ) -> StateChange:
-    """Set the start offsets of an empty group, which is created if necessary. Raises KafkaError."""
+    """Begin to move a group to the start offsets that an administrator has chosen. A missing group is created.
+
+    Raises KafkaError if the group has members, or if its state for one of the topics is still being deleted.
+    """
     topic_ids = {topic_id for topic_id, _ in start_offsets}
     has_existing_topic = any(topic_id in groups.cluster.by_id for topic_id in topic_ids)
     if groups.get(group_id) is None and not has_existing_topic:
-        # There is nothing to reset, so the group is not created. The change gets a placeholder.
+        # None of the topics exists, so there is nothing to reset and the group is not created. A `StateChange` needs a
+        # group, so this empty change gets one that is not registered anywhere.
         return StateChange(
             ShareGroup(group_id, groups.cluster), 0, (), deletes=False, start_offsets={}, added=()
         )
     groups.create_share_group(group_id, out)
-    group = _empty_group(group_id, groups)
+    group = _require_empty_group(group_id, groups)
     if not topic_ids.isdisjoint(pending_deletions(group)):
         raise KafkaError(
             ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -130,13 +154,14 @@ def begin_deletion(
     group_id: str, topic_ids: Collection[bytes] | None, groups: GroupRegistry, out: Outbox
 ) -> StateChange:
     """Delete the state of an empty group for some topics, or for all if `topic_ids` is None. Raises KafkaError."""
-    group = _empty_group(group_id, groups)
+    group = _require_empty_group(group_id, groups)
     forget_purged(group, out)
     listed = [topic_id for topic_id in group.state_topics if topic_ids is None or topic_id in topic_ids]
     return _begin_deleting(group, listed, out)
 
 
-def _empty_group(group_id: str, groups: GroupRegistry) -> ShareGroup:
+def _require_empty_group(group_id: str, groups: GroupRegistry) -> ShareGroup:
+    """Return the share group with this id. Raises KafkaError if there is no such group, or if it has members."""
     group = groups.share_group(group_id)
     if not group.is_empty:
         raise KafkaError(ErrorCode.NON_EMPTY_GROUP, "The group is not empty.")
@@ -157,7 +182,8 @@ def _begin_initializing(
         topic = topics.get(topic_id) or StateTopic(current.name, current.partition_count)
         topics[topic_id] = topic._replace(initializing=topic.initializing | indexes)
     if visible:
-        _write(group, topics, out)
+        _write_state_topics(group, topics, out)
+    # `StateTopic.partition_count` is the count when the group first used the topic, so higher partitions came later.
     added = {(topic_id, index) for topic_id, index in visible if index >= topics[topic_id].partition_count}
     return StateChange(group, group.epoch, visible, deletes=False, start_offsets=start_offsets, added=added)
 
@@ -176,13 +202,18 @@ def _begin_deleting(group: ShareGroup, topic_ids: Collection[bytes], out: Outbox
         )
         topics[topic_id] = StateTopic(topic.name, count, deleting=True)
     if topic_ids:
-        _write(group, topics, out)
+        _write_state_topics(group, topics, out)
     partitions = [(key, index) for key in topic_ids for index in range(topics[key].partition_count)]
     return StateChange(group, group.epoch, partitions, deletes=True, start_offsets={}, added=())
 
 
 def finish(change: StateChange, done: Iterable[TopicIdPartition], groups: GroupRegistry, out: Outbox) -> None:
-    """Record the calls that succeeded. Raises KafkaError(NOT_COORDINATOR) if the shard was loaded again meanwhile."""
+    """Record that the share coordinators have initialized or deleted the partitions in `done`.
+
+    The other partitions of the change keep their marks, so a later change repeats them. Raises
+    KafkaError(NOT_COORDINATOR) if the coordinator has loaded its groups again since the change began, because the change
+    then refers to an outdated group object.
+    """
     group = change.group
     if groups.get(group.group_id) is not group:
         raise KafkaError(ErrorCode.NOT_COORDINATOR)
@@ -199,8 +230,9 @@ def finish(change: StateChange, done: Iterable[TopicIdPartition], groups: GroupR
             # A topic stays marked as deleting until one change has deleted all of its partitions.
             del topics[topic_id]
     if topics != group.state_topics:
-        _write(group, topics, out)
+        _write_state_topics(group, topics, out)
         if group.members and not change.deletes:
+            # More partitions are assignable now, and a new group epoch makes the next heartbeat assign them.
             group.update_epoch(out, bump=True)
 
 
@@ -209,7 +241,7 @@ def forget_purged(group: ShareGroup, out: Outbox) -> None:
     purged = group.cluster.purged_ids
     topics = {key: topic for key, topic in group.state_topics.items() if UUID(bytes=key) not in purged}
     if len(topics) < len(group.state_topics):
-        _write(group, topics, out)
+        _write_state_topics(group, topics, out)
 
 
 def initialized_partitions(group: ShareGroup) -> list[NamedPartition]:
@@ -235,6 +267,8 @@ def restored_records(
         by_topic.setdefault((topic_id.bytes, name), set()).add(index)
     topics = {}
     for (key, name), indexes in by_topic.items():
+        # Partitions from `StateTopic.partition_count` on count as added. With the first partition that has no state as
+        # the count, this applies to every partition without state.
         first_missing = 0
         while first_missing in indexes:
             first_missing += 1
@@ -245,8 +279,12 @@ def restored_records(
         yield record_key, data
 
 
-def _write(group: ShareGroup, topics: StateTopics, out: Outbox) -> None:
-    # Written even if nothing has changed, because the share coordinators order calls by this partition's log position.
+def _write_state_topics(group: ShareGroup, topics: StateTopics, out: Outbox) -> None:
+    """Store the group's list of topics.
+
+    Callers write the list even if it is unchanged. The share coordinators order requests by the position in the group's
+    partition of `__consumer_offsets`, so each change has to advance that position.
+    """
     group.write(Part.STATE_TOPICS, "", topics, out)
 
 

@@ -1,4 +1,10 @@
-"""The records of a share group in `__consumer_offsets`, in Kafka's format.
+"""Converts the state of a share group (KIP-932) to and from records in `__consumer_offsets`, in Kafka's format.
+
+The coordinator appends a record for each change of a group, and a new coordinator rebuilds the group by replaying the
+records. They describe the members and their assignments. Which records the group has consumed is its *share state*, which
+the share coordinators store elsewhere. Type 15 only lists the partitions that have such state.
+
+Each record holds one `Part` of the group, and replaces the earlier record with the same key:
 
 | key type | Kafka's name | key after the group id | value |
 |---|---|---|---|
@@ -9,7 +15,8 @@
 | 14 | ShareGroupCurrentMemberAssignment | member id | `Current` |
 | 15 | ShareGroupStatePartitionMetadata | | `StateTopics` |
 
-All values have version 0. Each topic in type 15 has `StateTopic.partition_count` in tag 10000, which Kafka ignores.
+All values have version 0. Kafka's format has no field for `StateTopic.partition_count`, so each topic in type 15 carries
+that count in an additional tagged field, which Kafka ignores.
 """
 
 from __future__ import annotations
@@ -37,7 +44,8 @@ KEYS = KeyFormat(
     }
 )
 _PARTITION_COUNT_TAG = 10_000
-#: The only state of a member, because a member never has to revoke a partition.
+#: Kafka's format has a byte for the member's state. It is always "stable", because a member of a share group never has to
+#: revoke a partition or wait for one.
 _STABLE = b"\x00"
 
 
@@ -59,6 +67,7 @@ class Current(NamedTuple):
 
     epoch: int = 0
     previous_epoch: int = -1
+    """The member's epoch before `epoch`. A member that has missed a response still sends this one."""
     assigned: Assignment = MappingProxyType({})
 
 
@@ -67,14 +76,17 @@ class StateTopic(NamedTuple):
 
     name: str
     partition_count: int
-    """The topic's count when the group first used it, so any higher partition was added later.
+    """The number of partitions that the topic had when the group first used it.
 
-    While the state is being deleted, this is the number of partitions to delete.
+    A partition with this index or a higher one was added later, so the group consumes it from offset 0. If `deleting` is
+    set, the field has another meaning: it is the number of partitions whose state must be deleted.
     """
     initializing: frozenset[int] = frozenset()
+    """The partitions whose state the share coordinators are to initialize, but have not confirmed yet."""
     initialized: frozenset[int] = frozenset()
-    """A partition that is being reset or repaired is in both sets."""
+    """The partitions that have state. A partition that is being reset or repaired is also in `initializing`."""
     deleting: bool = False
+    """Whether the group's state for the whole topic is being deleted."""
 
 
 #: By topic id. A value is replaced and never modified.
@@ -82,7 +94,7 @@ StateTopics: TypeAlias = Mapping[bytes, StateTopic]
 
 
 def encode_value(part: Part, value: Any) -> bytes:
-    """Encode a record value."""
+    """Return the bytes of a record's value. The module's table gives the type that `value` has for each `part`."""
     if part is Part.EPOCH:
         body = p.INT32.pack(value.epoch) + p.INT64.pack(value.metadata_hash)
     elif part is Part.MEMBER:
@@ -101,7 +113,7 @@ def encode_value(part: Part, value: Any) -> bytes:
 
 
 def decode_value(part: Part, data: bytes) -> Any:
-    """Decode a record value. Raises ValueError."""
+    """Return the value that `encode_value` has encoded. Raises DecodeError if it is malformed or has an unknown version."""
     reader = Reader(data)
     try:
         version = reader.integer(2)
@@ -131,6 +143,7 @@ def decode_value(part: Part, data: bytes) -> Any:
 
 
 def _encode_state_topics(topics: StateTopics) -> bytes:
+    """Encode the topics as Kafka's three arrays: initializing, initialized and deleting. A topic may be in several."""
     initializing, initialized, deleting = [], [], []
     for topic_id, topic in topics.items():
         head = topic_id + codec.string(topic.name)
@@ -171,6 +184,7 @@ class _Row(NamedTuple):
 
 
 def _read_rows(reader: Reader, *, has_partitions: bool) -> list[_Row]:
+    """Read one of the three arrays. Rows of deleting topics list no partitions, because deletion covers a whole topic."""
     rows = []
     for _ in range(reader.length()):
         topic_id = reader.uuid()
