@@ -1,14 +1,19 @@
-"""When the records of a log were appended, by the broker's clock, kept in the file `append-times` (design section 7.2).
+"""Tracks when the records of a log were appended, by the broker's clock, in the file `append-times`.
 
-The upload deadline and `segment.ms` count from these times. Producers' timestamps cannot replace them, because they may
-be years old, in the future or absent.
+Two deadlines count from the append of a record: the active segment must be rolled after `segment.ms`, and the records of
+a tiered log must be uploaded to the bucket in time. The records' own timestamps cannot be used for this, because
+producers choose them, and they may be years old, in the future or absent.
 
-A *mark* records that the records from its offset on were appended at its time or later. The log sets one with the first
-append to a segment, so other appends cost nothing. Followers of a tiered partition use their leader's marks instead.
-A follower keeps its own marks until a leader sends some, which a leader of an earlier version never does.
+Storing a time for every append would be too expensive, so the log keeps a few *marks*. A mark says that the records from
+its offset on were appended at its time or later. With marks at offset 0 for 10:00 and at offset 500 for 10:05, the record
+at offset 300 counts as appended at 10:00. The computed age of a record can thus be too high, but never too low.
 
-The file is never synced, because a missing mark can only make records look older: the previous mark applies, or the age is
-unknown, which callers treat as overdue.
+The log sets a mark with the first append to each segment, so other appends cost nothing. A follower of a tiered partition
+uses its leader's marks instead, because it may copy a record long after the leader has appended it. It sets its own marks
+until a leader sends some, which a leader of an earlier version never does.
+
+The file is never synced, because a lost mark can only make records look older. Either the previous mark applies, or the
+age is unknown, which callers treat as overdue. Design section 7.2 describes the upload deadline.
 """
 
 from __future__ import annotations
@@ -32,19 +37,22 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: The most marks that a log keeps. The limit keeps the file small, and also the Fetch responses that carry the marks.
 MAX_MARKS: Final = 16
 _VERSION: Final = 1
+# The file consists of a CRC-32 of the rest, a header with the version and `uploaded_end`, and then the marks.
 _CHECKSUM = struct.Struct(">I")
 _HEADER = struct.Struct(">hq")
 _MARK = struct.Struct(">qq?")
 
 
 class Mark(NamedTuple):
-    """The records from `offset` on were appended at `time_ms` or later. Unless `is_known`, they may be older."""
+    """A statement that the records from `offset` on were appended at `time_ms` or later."""
 
     offset: int
     time_ms: int
     is_known: bool
+    """False if the real time is lost. `time_ms` is then when the broker found the records, and they may be much older."""
 
 
 class StoredTimes(NamedTuple):
@@ -109,20 +117,28 @@ class AppendTimes:
         # Whether the next append sets a mark even if it does not begin a segment.
         self._wants_mark = False
         self.uploaded_end = stored.uploaded_end if stored is not None else 0
-        """The last known end offset of the uploaded records. It never causes a deletion."""
+        """The offset below which the records are known to be in the bucket, so that their marks are no longer needed.
+
+        The value may lag behind the uploads. It is never a reason to delete records.
+        """
         self.newest_offset = -1
         """The offset of the last mark; -1 if there is none."""
-        # A time in the future means that the clock was set back while the broker was down.
+        # A time in the future means that the clock was set back while the broker was down, so the real age is unknown.
         marks = [
             mark if mark.time_ms <= now_ms else Mark(mark.offset, now_ms, is_known=False)
             for mark in self._marks
         ]
         if has_records and not marks:
+            # The file is lost, or a version that did not keep it has written the log.
             marks = [Mark(0, now_ms, is_known=False)]
-        self._set(marks)
+        self._set_and_store(marks)
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int) -> int:
-        """Return the maximum age of the record at `offset`. `unknown_ms` is added if its append time is unknown."""
+        """Return the highest age that the record at `offset` can have, or 0 if the log has no marks.
+
+        If the append time is unknown, the record counts as having been `unknown_ms` old at the time of its mark. A caller
+        passes its deadline here in order to treat such a record as overdue.
+        """
         if not self._marks:
             return 0
         mark = self._marks[self._index_of(offset)]
@@ -131,7 +147,10 @@ class AppendTimes:
         return age_ms if is_known else age_ms + unknown_ms
 
     def ages(self, now_ms: int) -> tuple[AppendAge, ...]:
-        """Return the marks for a follower. They are ages, so the two brokers' clocks need not agree."""
+        """Return the marks in the form that a leader sends to its followers.
+
+        Each time is converted to an age, so the clocks of the two brokers need not agree.
+        """
         return tuple(
             AppendAge(offset, max(now_ms - time_ms, 0), known) for offset, time_ms, known in self._marks
         )
@@ -141,7 +160,7 @@ class AppendTimes:
         return 0 <= offset <= self.newest_offset and self._marks[self._index_of(offset)].offset == offset
 
     def mark_next_append(self) -> None:
-        """Set marks from now on, the first one with the next append."""
+        """Stop relying on a leader's marks, and set a mark with the next append even if it does not begin a segment."""
         self._follows_leader = False
         self._wants_mark = True
 
@@ -154,7 +173,10 @@ class AppendTimes:
         self._replace_from([Mark(mark_offset, now_ms, is_known=True)], segment_base)
 
     def learn(self, ages: Sequence[AppendAge], now_ms: int, segment_base: int) -> None:
-        """Use the leader's marks, because a follower that catches up appends records long after they were written."""
+        """Adopt the marks that the leader has sent, and stop setting marks for this log's own appends.
+
+        `ages` must not be empty. `segment_base` is the base offset of the active segment, whose mark must be kept.
+        """
         self._follows_leader = True
         self._replace_from(
             [Mark(offset, now_ms - age_ms, known) for offset, age_ms, known in ages], segment_base
@@ -167,15 +189,19 @@ class AppendTimes:
             self.store()
 
     def shift(self, delta_ms: int) -> None:
-        """Move all marks by the same step as the wall clock."""
-        self._set([mark._replace(time_ms=mark.time_ms + delta_ms) for mark in self._marks])
+        """Move all marks by `delta_ms`, because the wall clock has jumped by that much. The ages then stay the same."""
+        self._set_and_store([mark._replace(time_ms=mark.time_ms + delta_ms) for mark in self._marks])
 
     def _index_of(self, offset: int) -> int:
         """Return the index of the mark that applies to `offset`, or 0 if the offset lies below all marks."""
         return max(bisect_right(self._marks, offset, key=lambda mark: mark.offset) - 1, 0)
 
     def _replace_from(self, newer: list[Mark], segment_base: int) -> None:
-        """Replace the marks from the first of `newer` on, and keep only those for the active segment and for uploads."""
+        """Add the marks in `newer`, which replace all marks from their first offset on, and drop the unneeded marks.
+
+        A mark is still needed if it covers records that are not uploaded yet, or the start of the active segment at
+        `segment_base`. The last mark is always kept, because it covers future appends.
+        """
         marks = [mark for mark in self._marks if mark.offset < newer[0].offset] + newer
         kept: list[Mark] = []
         for mark, next_mark in pairwise(marks):
@@ -192,9 +218,10 @@ class AppendTimes:
             # The previous mark applies instead of a dropped one, so drop the mark that is closest to it in time.
             inner_indexes = range(1, len(kept) - 1)
             del kept[min(inner_indexes, key=ms_since_previous)]
-        self._set(kept)
+        self._set_and_store(kept)
 
-    def _set(self, marks: list[Mark]) -> None:
+    def _set_and_store(self, marks: list[Mark]) -> None:
+        """Use `marks` from now on, and queue a write of the file if they differ from the current ones."""
         self.newest_offset = marks[-1].offset if marks else -1
         if marks != self._marks:
             self._marks = marks
@@ -215,7 +242,8 @@ class AppendTimes:
 
     def _write_file(self) -> None:
         self._is_write_queued = False
-        # Emptying the file first would free its block, and ext4 would write the new one out at once.
+        # Overwrite the file in place. Emptying it first would free its block, and ext4 would then write the new block to
+        # the disk at once instead of leaving it in the cache.
         write_end(self._disk, self._path, 0, encode_times(StoredTimes(self.uploaded_end, self._marks)))
 
     def _warn_unwritten(self, error: OSError) -> None:

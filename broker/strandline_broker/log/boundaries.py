@@ -1,18 +1,25 @@
-"""The boundaries of a log: where it starts in each tier, and which local records may be deleted.
+"""Tracks where a log starts and which of its local records may be deleted, and stores both safely.
+
+A *tiered* log uploads its segments to a bucket, and can then delete them from the local disk while they stay readable.
+This is called *offloading*. Such a log has two start offsets, whereas an untiered log has only the local one:
 
     log start                 local start            tiered through         log end
         |-- only in the bucket --|-- in the bucket and here --|-- only here --|
 
-A *hold* is a range whose objects in the bucket are unusable, so that no replica may delete its copy (design section 7.9).
-Only `Boundaries` moves a start offset or a hold, and writes their files:
+If objects in the bucket turn out to be missing or damaged, the local copies may be the last good ones. The leader then
+declares a *hold*, which is a range of offsets that no replica may delete from its disk (design section 7.9).
 
-| boundary | file | takes effect |
+A wrong boundary loses records, so only `Boundaries` moves a start offset or a hold, and only it writes their files. A
+thread does the writing. Until it has finished, a new start offset is only *wanted*, and the old one stays in effect:
+
+| boundary | file | a new value takes effect |
 |---|---|---|
-| local start | `log-start-offset` | when it is durable; at once after a reset, which blocks appends until then |
+| local start | `log-start-offset` | when it is durable, except in a reset (see `reset_local_start`) |
 | log start of a tiered log | `tier-log-start` | when it is durable. It never decreases |
 | holds of a tiered log | `tier-holds` | at once. The file exists without holds too, so that its loss is noticed |
 
-Both files of the tier are durable before the local start moves, so offloaded records never pass for deleted ones.
+The last two files are made durable before the local start moves. Otherwise a crash could leave a raised local start with
+no sign that the log is tiered, and the offloaded records would look deleted.
 
 `tiered_through` is not stored. Only the current leader authorizes local deletion, after it has written to the bucket and
 checked the result (design section 7.3). Followers learn the offset from Fetch responses.
@@ -51,7 +58,11 @@ def initial_tier_files() -> dict[str, bytes]:
 
 
 class LogTier:
-    """The state that only a tiered log has. `Boundaries` sets the first four fields."""
+    """The state that only a tiered log has.
+
+    Only `Boundaries` may set `log_start`, `wanted_start`, `guard` and `held_from`. The other fields track the deletion of
+    uploaded segments from the local disk, and none of them survives a restart.
+    """
 
     __slots__ = (
         "guard",
@@ -66,17 +77,23 @@ class LogTier:
 
     def __init__(self, log_start: int) -> None:
         self.log_start = log_start
+        """The first offset that consumers can read, whether from the bucket or from the local disk."""
         self.wanted_start = log_start
         """The log start once all queued writes have finished."""
         self.guard = NO_GUARD
         """The leader's limits on local deletion: the holds, and how far it has checked the objects."""
         self.held_from = LONG_MAX
-        """The start of the first hold of which this log has records."""
+        """The start of the first hold that ends above the local start, or LONG_MAX. Local deletion stops here."""
         self.tiered_through = 0
-        """The first offset that must stay on the local disk."""
+        """The offset below which the leader has confirmed that the bucket has the records, and allows local deletion."""
         self.wanted_check = 0
-        """The offset up to which local retention would delete if the guard allowed it."""
-        # How far `retention.delete_released` last checked, and when the next local segment expires.
+        """The offset up to which local retention is waiting to delete, or 0.
+
+        Before local segments are deleted, the leader checks their objects in the bucket once more. Retention sets this
+        field to ask for that check, and `guard` then reports how far the check has come.
+        """
+        # A *sweep* is one run of `retention.delete_released`, which deletes uploaded segments that have expired locally.
+        # The next sweep is due when `deletable_end` passes `swept_through`, or at `sweep_at_ms`, when a segment expires.
         self.swept_through = 0
         self.sweep_at_ms = LONG_MAX
 
@@ -85,7 +102,10 @@ class LogTier:
         self.tiered_through = max(self.tiered_through, offset)
 
     def withdraw_release(self) -> None:
-        """Keep all remaining local segments, because the topic has become compacted (design section 7.5)."""
+        """Withdraw the permission to delete local segments, because the topic has become compacted (design section 7.5).
+
+        This is the only case in which `tiered_through` decreases.
+        """
         self.tiered_through = self.swept_through = self.wanted_check = 0
         self.sweep_at_ms = LONG_MAX
 
@@ -96,10 +116,14 @@ class LogTier:
 
 
 class Boundaries:
-    """The start offsets and the holds of one log. Each write is a step of the log's `changes`.
+    """The start offsets and the holds of one log.
 
-    A failed write leaves the log online and its start offsets unchanged, unless a method states otherwise. If `changes` is
-    inline, the method then raises KafkaError(KAFKA_STORAGE_ERROR).
+    The methods do not wait for the disk. Each write is a *step* in the log's queue of `FileChanges`, which a thread runs.
+    A failed write leaves the log online and its start offsets unchanged, unless a method states otherwise, because a log
+    must survive a full disk.
+
+    During recovery and shutdown, the queue runs each step at once. A method whose write fails then also raises
+    KafkaError(KAFKA_STORAGE_ERROR).
     """
 
     __slots__ = (
@@ -124,14 +148,20 @@ class Boundaries:
         evidence: Evidence,
         decision: Decision,
     ) -> None:
-        """Apply a decision. Lost files are written with the next change or scrub, so a log opens on a full disk."""
+        """Start with the boundaries in `decision`, which was derived from the files in `evidence`.
+
+        Nothing is written here, so that a log can be opened on a full disk. A lost or wrong file is written with the next
+        change, or by the *scrub*, which is the periodic check of the log's files.
+        """
         bounds = decision.bounds
         self._disk = disk
         self._changes = changes
         self._directory = directory
         self._epochs = epochs
+        # Whether the log counts as untiered, although the bucket may have records below its local start.
         self._may_have_offloaded = decision.may_have_offloaded
-        # The value that each file is known to have. The threads that run the steps update it.
+        # The value that each file is known to have. A file without an entry is missing, wrong or of unknown content. The
+        # threads that run the steps update this.
         self._stored: dict[SmallFile[Any], Any] = {}
         for file, on_disk, decided in (
             (LOCAL_START, evidence.local_start.value, bounds.local_start),
@@ -141,9 +171,11 @@ class Boundaries:
             if on_disk is not None and on_disk == decided:
                 self._stored[file] = on_disk
         self.local_start = bounds.local_start
+        """The first offset on the local disk that may be read."""
         self.wanted_start = bounds.local_start
         """The local start once all queued writes have finished."""
         self.tier = LogTier(bounds.tier_start) if bounds.tier_start is not None else None
+        """The state of tiering, or None if the log is not tiered."""
         if self.tier is not None and bounds.holds:
             self._use_guard(self.tier, NO_GUARD._replace(holds=bounds.holds))
 
@@ -163,13 +195,16 @@ class Boundaries:
         return tier is not None and tier.wanted_start > tier.log_start
 
     def stored_value(self, file: SmallFile[T]) -> T | None:
-        """Return the value that a file should have, or None if the file still has to be written."""
+        """Return the value that a file is known to have, or None if it still has to be written. The scrub compares it."""
         return self._stored.get(file)
 
     # -- the local start -------------------------------------------------------------------------------------
 
     def advance_local_start(self, offset: int, then: Callable[[], object] | None) -> None:
-        """Raise the local start as soon as it is durable, and call `then`."""
+        """Queue a write of a higher local start. When it is durable, put it into effect and call `then`.
+
+        If the write fails, the local start stays as it is and `then` is not called.
+        """
         assert offset > self.wanted_start, "only a reset lowers the local start"
 
         def done() -> None:
@@ -178,19 +213,28 @@ class Boundaries:
                 then()
 
         self.wanted_start = offset
-        self._add_step(self._local_writer(offset), done)
+        self._queue_start_write(self._local_writer(offset), done)
 
     def require_wanted_start(self) -> None:
-        """Make a pending local start durable before all later steps, or take the log offline. Raises DiskError."""
+        """Make sure that a wanted local start is durable before any step that is added later. Raises DiskError.
+
+        The write that is already queued may fail without consequences, which is not enough for a caller whose next change
+        depends on the new start. This method queues the write again, and a failure now takes the log offline.
+        """
         offset = self.wanted_start
         if offset > self.local_start:
             self._changes.add(self._local_writer(offset), partial(self._adopt_local_start, offset))
 
     def reset_local_start(self, offset: int) -> None:
-        """Set the local start of an emptied log to any offset. A failure takes the log offline. Raises DiskError."""
+        """Set the local start of a log that was just emptied. The offset may be lower than before. Raises DiskError.
+
+        The offset takes effect at once, and the caller blocks appends until it is durable. A failed write takes the log
+        offline.
+        """
         self.local_start = self.wanted_start = offset
         if self.tier is not None:
-            self._use_guard(self.tier, self.tier.guard)  # the log may copy records of other holds now
+            # `held_from` depends on the local start, so compute it again.
+            self._use_guard(self.tier, self.tier.guard)
         self._changes.add(self._local_writer(offset), self._adopt_tier_start)
 
     def _adopt_local_start(self, offset: int) -> None:
@@ -204,12 +248,16 @@ class Boundaries:
     # -- the tier --------------------------------------------------------------------------------------------
 
     def start_tiering(self) -> LogTier:
-        """Make an untiered log a tiered one."""
+        """Make an untiered log a tiered one, and queue the writes of its two additional files.
+
+        The log start is normally the local start. If the bucket may already have earlier records, it is 0 instead, so
+        that those records do not count as deleted.
+        """
         assert self.tier is None, "the log is not tiered yet"
         if self._may_have_offloaded:
             logger.warning("%s: %s is missing; %s", self._directory, TIER_START.name, TIER_START.if_missing)
         tier = LogTier(0 if self._may_have_offloaded else self.wanted_start)
-        self._add_step(self._tier_writer(tier))
+        self._queue_start_write(self._tier_writer(tier))
         self.tier = tier
         return tier
 
@@ -218,7 +266,7 @@ class Boundaries:
         assert self.tier is not None, "the log is tiered"
         if offset > self.tier.wanted_start:
             self.tier.wanted_start = offset
-            self._add_step(self._tier_writer(self.tier), self._adopt_tier_start)
+            self._queue_start_write(self._tier_writer(self.tier), self._adopt_tier_start)
 
     def _adopt_tier_start(self) -> None:
         """Use the log start that `tier-log-start` is known to have, if it is higher than the current one."""
@@ -244,6 +292,7 @@ class Boundaries:
             self._changes.add(self._tier_writer(tier), self._adopt_tier_start, warn, background=True)
 
     def _use_guard(self, tier: LogTier, guard: DeletionGuard) -> None:
+        """Put `guard` into effect in memory, and derive from its holds where local deletion must stop."""
         if guard != tier.guard:
             tier.sweep_at_ms = 0  # local retention must check the log again
         tier.guard = guard
@@ -254,17 +303,23 @@ class Boundaries:
     # -- files -----------------------------------------------------------------------------------------------
 
     def store_again(self, file: SmallFile[Any]) -> None:
-        """Write one of the three files again from memory. No step may be pending."""
+        """Replace one of the three files with the value in memory, because the scrub has found it lost or damaged.
+
+        The caller must wait until the log has no pending step.
+        """
         assert not self._changes.pending, "a thread may be writing the file"
         self._adopt_tier_start()
         self._stored.pop(file, None)
         if file is LOCAL_START:
-            self._add_step(self._local_writer(self.local_start))
+            self._queue_start_write(self._local_writer(self.local_start))
         elif self.tier is not None:
-            self._add_step(self._tier_writer(self.tier))
+            self._queue_start_write(self._tier_writer(self.tier))
 
-    def _add_step(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
-        """Add a step that writes start offsets. If it fails, the wanted offsets fall back to those in effect."""
+    def _queue_start_write(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
+        """Queue `job`, which writes start offsets, and call `done` on the event loop if it succeeds.
+
+        If it fails, the wanted offsets fall back to those in effect, so that a later call can ask for them again.
+        """
         wanted_start = self.wanted_start
         wanted_tier_start = self.tier.wanted_start if self.tier is not None else -1
 
@@ -292,11 +347,12 @@ class Boundaries:
         return write
 
     def _tier_writer(self, tier: LogTier) -> Callable[[], None]:
-        """Return a job that records the wanted log start and the newest holds, as far as the files lack them."""
+        """Return a job that writes the wanted log start and the latest holds. It skips a file that is up to date."""
         log_start = tier.wanted_start
 
         def write() -> None:
-            # The log start comes first, because holds without it would show that its file was lost.
+            # Write the log start first. If a crash left only `tier-holds`, the next start would conclude that
+            # `tier-log-start` was lost.
             if log_start > self._stored.get(TIER_START, -1):
                 self._write(TIER_START, log_start)
             holds = tier.guard.holds

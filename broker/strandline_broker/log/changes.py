@@ -1,8 +1,9 @@
-"""The ordered queue of one log's file changes, which keeps the event loop from waiting for the disk (design section 6.5).
+"""The ordered queue of one log's file changes, which keeps the event loop from waiting for the disk.
 
-The event loop changes a log's state in memory and adds a *step* for each call that creates, preallocates, renames,
-truncates, syncs or deletes. Threads run the steps one at a time and in order, so a crash leaves the files as they were
-during or after one of the steps. A step has three parts:
+Creating, preallocating, renaming, truncating, syncing or deleting a file can block for a long time, and one blocked call
+on the event loop would delay every client. The event loop therefore changes only the log's state in memory, and adds a
+*step* for the disk calls to the log's `FileChanges`. Threads run the steps one at a time and in order, so a crash leaves
+the files as they were during or after one of the steps. A step has three parts:
 
 | part | runs on | purpose |
 |---|---|---|
@@ -10,8 +11,15 @@ during or after one of the steps. A step has three parts:
 | `done` | the event loop | the change in memory that must follow the disk calls |
 | `failed` | the event loop | handles an error; without it, the log goes offline and all later steps are skipped |
 
-A queue is *inline* while it has no `schedule`, and inside `inline()`. Steps then run at once and raise their errors.
-Recovery and shutdown use this mode, because they already run in threads.
+Every step passes through three stages:
+
+1. It is *added* when the event loop calls `add`.
+2. It has *run* when a thread has executed its job in `run`. That is usually a thread of `FileWorker`, but a thread that
+   depends on a step, such as one that syncs the log, calls `run` too.
+3. It is *finished* when the event loop has called its `done` or `failed` in `finish`.
+
+Recovery and shutdown already run in threads, so they may block. They use the queue in *inline* mode, in which `add` runs
+the whole step at once. A queue is inline while it has no `schedule`, and inside `inline()`. See design section 6.5.
 """
 
 from __future__ import annotations
@@ -30,15 +38,22 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+# A job that finds no free file descriptor is tried this many times, which takes about five seconds.
 ATTEMPTS: Final = 50
 _ATTEMPT_INTERVAL_S: Final = 0.1
 # All queues share these two locks, because a broker has thousands of queues. `run` holds neither during a job.
+# This one guards the claim of a queue's next step. It is notified after every step, to wake threads that wait in `run`.
 _progress: Final = threading.Condition()
+# This one keeps the event loop and a thread in `inline()` from applying results at the same time.
 _finishing: Final = threading.RLock()
 
 
 def attempt(job: Callable[[], object], attempts: int = ATTEMPTS) -> OSError | None:
-    """Run a job and return its error. A shortage of file descriptors loses no data, so that error is retried."""
+    """Run a job, and return its error instead of raising it, or None if it succeeds. Blocks.
+
+    A shortage of file descriptors says nothing about the disk and loses no data, so the job is then tried again, up to
+    `attempts` times in all. Any exception other than an OSError is logged and returned as an OSError.
+    """
     for retries_left in reversed(range(attempts)):
         try:
             job()
@@ -56,13 +71,30 @@ def attempt(job: Callable[[], object], attempts: int = ATTEMPTS) -> OSError | No
 
 
 class _Step(NamedTuple):
+    """One queued change. The module's table explains the three parts."""
+
     job: Callable[[], object]
     done: Callable[[], object] | None
     failed: Callable[[OSError], object] | None
 
 
+class _Result(NamedTuple):
+    """The outcome of a step that has run, on its way from the thread to the event loop."""
+
+    step: _Step | None
+    """None if the job was skipped, so that neither `done` nor `failed` is called."""
+    error: OSError | None
+
+
+_SKIPPED: Final = _Result(None, None)
+
+
 class FileChanges:
-    """The steps of one log. They are numbered from 1, and `added` is the number of the newest."""
+    """The queue of one log.
+
+    Steps are numbered from 1 in the order in which they are added. A caller that depends on all changes so far notes the
+    value of `added`, and has a thread pass that number to `run`.
+    """
 
     __slots__ = (
         "_blocked_through",
@@ -84,9 +116,8 @@ class FileChanges:
     def __init__(self, on_failed: Callable[[OSError], object] | None = None) -> None:
         """`on_failed` is called with the error of a step that has no handler."""
         self.schedule: Callable[[], object] | None = None
-        """Schedules `run` on a thread, and `finish` on the event loop afterwards."""
-        # A step is added on the event loop, then runs on a thread, and is finished when the loop has applied its result.
-        # Each counter is the number of the newest step that has reached that stage.
+        """Arranges for `run` on a thread, and for `finish` on the event loop afterwards. None makes the queue inline."""
+        # The number of the newest step that has reached each of the three stages, so `_finished <= _ran <= added`.
         self.added = self._ran = self._finished = 0
         self.needed_for_sync = 0
         """The newest step that must have run before a sync of the log begins."""
@@ -94,14 +125,17 @@ class FileChanges:
         """Whether the log must reject appends, because step number `_blocked_through` has not finished."""
         self._blocked_through = 0
         self.error: OSError | None = None
-        """Why steps are skipped, or None while they run."""
+        """The error that has stopped the queue, or None. While it is set, `run` skips the jobs of all further steps."""
         self._on_failed = on_failed
+        # The steps that no thread has started yet, oldest first.
         self._steps: list[_Step] = []
-        # Each step that has run but is not finished, with its error. The step is None if it was skipped.
-        self._results: list[tuple[_Step | None, OSError | None]] = []
+        # One entry for each step that has run but is not finished, oldest first.
+        self._results: list[_Result] = []
         # The callbacks of `after`, each with the number of the step that it waits for.
         self._waiters: list[tuple[int, Callable[[], object]]] = []
+        # Whether some thread is executing a job of this queue. Other threads must then wait, to keep the order.
         self._is_running = False
+        # The id of the thread that is inside `inline()`, or 0.
         self._inline_thread = 0
 
     @property
@@ -129,9 +163,13 @@ class FileChanges:
         *,
         background: bool = False,
     ) -> OSError | None:
-        """Add a step. A sync of the log waits for the step unless it is a `background` step.
+        """Add a step with the three parts that the module's table describes.
 
-        An inline queue returns the error that it has passed to `failed`, and raises the error if there is no handler.
+        By default, the next sync of the log waits for the step, and so do the acknowledgements that depend on that sync.
+        Set `background` for a step on which the durability of records does not depend.
+
+        The result is always None unless the queue is inline. An inline queue runs the step now. If the job fails, the
+        error is passed to `failed` and also returned, or it is raised if there is no `failed`.
         """
         if self.schedule is None or self.is_inline:
             try:
@@ -179,6 +217,7 @@ class FileChanges:
         return is_online
 
     def _apply_results(self) -> bool:
+        """Call `done` or `failed` for each step that has run. Return False if a step has failed without a handler."""
         is_online = True
         with _finishing:
             while self._results:
@@ -201,7 +240,11 @@ class FileChanges:
     # -- threads -----------------------------------------------------------------------------------------------
 
     def run(self, through: int) -> None:
-        """Return when step number `through` has run, on this thread or on another one. Blocks."""
+        """Run the steps up to number `through`, and return when they have run. Blocks.
+
+        Several threads may call this at the same time. They take turns, so each step runs once and in order, on whichever
+        thread claims it. A failure is not raised here. It is kept for `finish`, and may set `error`.
+        """
         while self._ran < through:
             with _progress:
                 while self._is_running and self._ran < through:
@@ -210,13 +253,13 @@ class FileChanges:
                     return
                 step = self._steps.pop(0)
                 self._is_running = True
-            result: tuple[_Step | None, OSError | None] = (None, None)
+            result = _SKIPPED
             try:
                 if self.error is None:
                     error = attempt(step.job)
-                    result = (step, error)
+                    result = _Result(step, error)
                     if step.failed is None:
-                        # Keep an error that `cancel` has set during the job.
+                        # Without a handler, an error stops the queue. Keep an error that `cancel` has set during the job.
                         self.error = self.error or error
             finally:
                 with _progress:
@@ -226,7 +269,11 @@ class FileChanges:
                     _progress.notify_all()
 
     def run_next(self) -> None:
-        """Run the steps that acknowledgements wait for or, if there are none, all steps. Blocks."""
+        """Run the next portion of the queue for `FileWorker`. Blocks.
+
+        If a sync needs some of the steps, only those run now, so that their results reach the event loop without waiting
+        for later background steps. Otherwise all steps run.
+        """
         self.run(self.needed_for_sync if self.needed_for_sync > self._ran else self.added)
 
     @contextmanager

@@ -1,14 +1,26 @@
-"""Kafka's small text files: offsets per partition, leader epochs, and the topic id of a partition.
+"""Encodes and decodes the small text files in which a broker stores offsets, leader epochs and topic ids.
 
-Formats (Kafka `CheckpointFile`): a version (0), the number of entries, then one entry per line:
+Most of them use the format of Kafka's `CheckpointFile`, so that Kafka's tools can read them. It has a line with the
+version, which is 0, a line with the number of entries, and then one line for each entry. This file says that leader epoch
+3 began at offset 0 and epoch 5 at offset 1200:
 
-- `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`, `replication-offset-checkpoint`,
-  `cleaner-offset-checkpoint`: `<topic> <partition> <offset>`
-- `leader-epoch-checkpoint`: `<epoch> <start offset>`
-- `partition.metadata`: `version: 0` and `topic_id: <22 characters of URL-safe base64>`
+    0
+    2
+    3 0
+    5 1200
 
-The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content. Each file
-ends with a checksum (`checksums.py`), unless an earlier version wrote it.
+| file | one entry |
+|---|---|
+| the four checkpoints of the whole volume, which are named below | `<topic> <partition> <offset>` |
+| `leader-epoch-checkpoint` | `<epoch> <start offset>` |
+| `tier-holds` | `<start offset> <end offset>` |
+| `abort-counts` | `<base offset> <count>` |
+| `log-start-offset`, `tier-log-start`, `compaction-history` | one or more numbers, on a single line |
+
+`partition.metadata` has a format of its own: the lines `version: 0` and `topic_id: <22 characters of URL-safe base64>`.
+
+The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content. A file ends
+with a checksum (`checksums.py`), unless an earlier version wrote it or it is one of Kafka's files and has no entries.
 """
 
 from __future__ import annotations
@@ -23,6 +35,8 @@ from strandline_broker.log.checksums import has_checksum, verified, with_checksu
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
 
+# Each of these files has one offset for every partition on the volume: the offset below which the log is synced, the log
+# start offset, the high watermark, and the offset below which the log is compacted.
 RECOVERY_POINTS = "recovery-point-offset-checkpoint"
 LOG_STARTS = "log-start-offset-checkpoint"
 HIGH_WATERMARKS = "replication-offset-checkpoint"
@@ -32,22 +46,27 @@ TopicPartition = tuple[str, int]
 AbortsBySegment = dict[int, int]
 """The number of entries in each transaction index, by the base offset of its segment."""
 Holds = tuple[tuple[int, int], ...]
-"""Ranges of offsets, each as [start, end)."""
+"""The offset ranges [start, end) that a tiered log must keep on its disk, because the bucket's copy is unusable."""
 
 
 class CorruptCheckpoint(ValueError):  # noqa: N818 # named for the condition
-    """A checkpoint file cannot be read."""
+    """The content of a checkpoint file is malformed, or does not match its checksum."""
 
 
 def _encode(lines: Iterable[str]) -> bytes:
+    """Return a checkpoint file that Kafka can read, with one entry for each of `lines`."""
     entries = list(lines)
     content = "\n".join(["0", str(len(entries)), *entries, ""]).encode()
-    # Kafka allows white space only after an entry. Any damage to a file without entries is a syntax error.
+    # The checksum consists of white space, which Kafka's parser accepts only after an entry. A file without entries needs
+    # no checksum, because any damage to its two lines is a syntax error.
     return with_checksum(content) if entries else content
 
 
 def _decode(data: bytes) -> list[list[str]]:
-    """Return the fields of each entry of a checkpoint. An empty file has no entries. Raises CorruptCheckpoint."""
+    """Return the fields of each entry of a checkpoint. Raises CorruptCheckpoint.
+
+    A file of zero bytes counts as having no entries. One flipped bit is corrected if the file has a checksum.
+    """
     try:
         lines = verified(data).decode("ascii").split("\n")
         if not data:
@@ -114,6 +133,7 @@ def encode_holds(holds: Holds) -> bytes:
 
 def decode_holds(data: bytes) -> Holds:
     """Decode a `tier-holds` file. Raises CorruptCheckpoint."""
+    # This file is always written with a checksum. Without one it was cut short, and must not pass for "no holds".
     if not has_checksum(data):
         raise CorruptCheckpoint("the file is incomplete")
     return tuple((start, end) for start, end in _decode_rows(data, 2))
@@ -126,6 +146,7 @@ def encode_abort_counts(counts: AbortsBySegment) -> bytes:
 
 def decode_abort_counts(data: bytes) -> AbortsBySegment:
     """Decode an `abort-counts` file. Raises CorruptCheckpoint."""
+    # This file is always written with a checksum. Without one it was cut short, and must not pass for "no aborts".
     if not has_checksum(data):
         raise CorruptCheckpoint("the file is incomplete")
     return {base_offset: count for base_offset, count in _decode_rows(data, 2)}  # noqa: C416 # the rows are lists
@@ -165,6 +186,7 @@ def decode_partition_metadata(data: bytes) -> UUID:
     try:
         lines = verified(data).decode("ascii").splitlines()
         values = dict(line.split(": ", 1) for line in lines if line)
+        # Kafka omits the padding of base64, but Python's decoder requires it.
         return UUID(bytes=base64.urlsafe_b64decode(values["topic_id"].strip() + "=="))
     except (ValueError, KeyError) as error:
         raise CorruptCheckpoint(f"partition.metadata: {error}") from error

@@ -1,6 +1,11 @@
-"""The log cleaner: chooses the log to compact and swaps the compacted segments in.
+"""The log cleaner, which chooses the next log to compact and replaces its segments with compacted ones.
 
-`LogCleaner` cleans one log at a time, the dirtiest first. It waits for the backoff only when no log is due.
+A compacted log needs to keep only the latest record for each key. A *cleaning* is one pass over a log that removes the
+older records. It also removes expired *tombstones*, which are records that delete their key, and expired transaction
+*markers*, which commit or abort a transaction. The part of a log that no cleaning has covered yet is *dirty*.
+
+`LogCleaner` repeatedly picks the log with the largest dirty fraction and runs a `Cleaning` for it. It sleeps only when
+no log needs cleaning. The records themselves are read and written by a `Worker` (see `cleaner_worker.py`).
 
 **Cleanable range.** The cleaner divides a log as follows (`Candidate`):
 
@@ -17,16 +22,17 @@ The upper offset is the base offset of the segment that contains the lowest of:
 The first dirty offset is stored in `cleaner-offset-checkpoint`. That file is written only after all replacements are
 durable, because a tombstone must stay dirty until the records that it deletes are gone.
 
-**Replicas.** Expired tombstones and markers are removed only below the `RemovalLimit`, which is checked when the cleaning
-begins and again when each replacement enters the log. `Log.compaction` records every removal first (design section 6.2).
+**Replicas.** A follower that has copied a record but never sees its tombstone would keep the deleted value forever. Expired
+tombstones and markers are therefore removed only below the `RemovalLimit`, which is checked when the cleaning begins and
+again when each new segment enters the log. `Log.compaction` records every removal beforehand (design section 6.2).
 
 **Swapping segments.** `Cleaning.steps` runs on the event loop and yields the blocking work (reading and writing records,
 syncing, removing files) to a worker thread. The log therefore changes only on the event loop, between two yields. Renames
-are steps of `Log.changes`, which orders them with a truncation. `swap.py` lists the steps of each replacement.
+go through the log's queue of file changes, so they cannot overtake a truncation. `swap.py` lists the steps of a swap.
 
-A response that is sending from an old file keeps the file open. Truncating, resetting or closing the log aborts a cleaning,
-as does stopping the broker. Completed swaps remain, and the rest is discarded. Retention waits for a running cleaning, as
-in Kafka.
+A swap does not disturb a Fetch response that is still being sent from an old segment, because the response keeps that file
+open. Truncating, resetting or closing the log aborts a cleaning, as does stopping the broker. Completed swaps remain, and
+the rest is discarded. Retention waits for a running cleaning, as in Kafka.
 
 | outcome of a cleaning | consequence |
 |-----------------------|-------------|
@@ -85,6 +91,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
+# How long a log is left alone after a failure that may pass, such as a full disk.
 _DISK_RETRY_S = 60.0
 # Choosing a log examines every compacted log, so it yields to the event loop after this many.
 _LOGS_PER_SLICE = 100
@@ -95,9 +102,13 @@ class CleanerConfig:
     """Settings of a broker's cleaner (Kafka's `log.cleaner.*`)."""
 
     dedupe_buffer_bytes: int = DEFAULT_DEDUPE_BUFFER_BYTES
+    """The memory for the map from keys to offsets. It limits how many distinct keys one cleaning can cover."""
     io_buffer_bytes: int = DEFAULT_IO_BUFFER_BYTES
+    """How much of a segment the worker reads at a time."""
     max_bytes_per_second: int = 0
+    """The combined limit for reads and writes, or 0 for no limit."""
     backoff_ms: int = 15_000
+    """How long the cleaner sleeps when it has found nothing to clean."""
 
 
 class RemovalLimit(NamedTuple):
@@ -120,7 +131,7 @@ class _FailedWith(NamedTuple):
 
 @dataclass(slots=True)
 class CleanerMetrics:
-    """The cleaner's metrics."""
+    """Totals since the broker started, except for `last_duration_s` and `max_dirty_ratio`."""
 
     cleanings: int = 0
     aborted: int = 0
@@ -155,10 +166,15 @@ class LogCleaner:
         removal_limit_of: Callable[[Log], RemovalLimit],
         verify: Callable[[Log, int], Awaitable[bool]] | None = None,
     ) -> None:
-        """`executor` must run one job at a time. `stable_offset_of` returns a log's last stable offset.
+        """Create a cleaner for the compacted logs among `logs`.
 
-        `verify` returns whether a log is intact below an offset. A cleaning deletes records because of offsets and
-        transaction indexes, which have no checksum.
+        `executor` runs the blocking work and must run one job at a time. `make_worker` creates the worker for each
+        cleaning. A log does not know its state of replication, so three functions supply its last stable offset, its high
+        watermark and its `RemovalLimit`.
+
+        `verify` is awaited before each cleaning, and returns whether the log is intact below an offset. A cleaning
+        decides from offsets and transaction indexes which records to delete. Neither has a checksum, so unnoticed damage
+        could make it delete the wrong records.
         """
         self._verify = verify
         self._logs = logs
@@ -170,11 +186,14 @@ class LogCleaner:
         self._high_watermark_of = high_watermark_of
         self._removal_limit_of = removal_limit_of
         self.metrics = CleanerMetrics()
+        # The logs that are excluded, because another cleaning would fail in the same way.
         self._uncleanable: dict[Log, _FailedWith] = {}
         # The logs that have a `CleanerStopped` problem, with the partition under which it was reported.
         self._reported: dict[Log, PartitionId] = {}
+        # For each log whose last cleaning failed but may be retried, the monotonic time of the earliest retry.
         self._retry_at_s: dict[Log, float] = {}
         self._current: Cleaning | None = None
+        # Only `stop` sets this event, in order to end the sleep between two scans early.
         self._wake = asyncio.Event()
         self._stopping = False
 
@@ -208,19 +227,21 @@ class LogCleaner:
             self._current.abort()
 
     async def clean_once(self) -> bool:
-        """Clean the dirtiest log that is due; return whether one was cleaned."""
+        """Verify and clean the dirtiest log that is due. Return whether that made progress, so `run` need not sleep."""
         choice = await self._choose_log()
         if choice is None or self._stopping:
             return False
-        key, best = choice
+        key, chosen = choice
         if self._verify is None:
-            return await self._clean(key, best)
+            return await self._clean(key, chosen)
 
-        log = best.log
+        log = chosen.log
+        # This counter rises when the log is truncated or reset, which would invalidate the candidate's offsets.
         sync_round = log.sync_round
         try:
-            is_verified = await self._verify(log, best.upper_offset)
+            is_verified = await self._verify(log, chosen.upper_offset)
             if not is_verified and log.damage:
+                # Treat damage like a disk error, so that the log is retried after the damage had time to be repaired.
                 _, first_damage = log.damage[0]
                 raise DiskError(errno.EBADMSG, f"{first_damage.records} are damaged")
         except OSError as error:
@@ -231,15 +252,24 @@ class LogCleaner:
         # The verification yielded to other tasks, which may have truncated or closed the log.
         if log.sync_round != sync_round or not self._may_clean(key, log):
             return False
-        return await self._clean(key, best)
+        return await self._clean(key, chosen)
 
     def _candidate(self, key: TopicPartition, log: Log, now_ms: int) -> Candidate | None:
+        """Return the cleanable range of a log, or None if the log may no longer be cleaned.
+
+        If this needs data that is not in the page cache, the caller waits for the disk and calls it again. The log can
+        change during that wait, so each call checks the log first.
+        """
         if not self._may_clean(key, log):
-            return None  # the log has changed during a read from the disk
+            return None
         return candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
 
     async def _choose_log(self) -> tuple[TopicPartition, Candidate] | None:
-        """Scan all logs, and return the dirtiest one that is due. Also update the failures and the dirty ratio."""
+        """Scan all logs, and return the dirtiest one that is due with its topic and partition, or None.
+
+        The scan also updates the metric `max_dirty_ratio`, records the failure of a log that cannot be examined, and
+        forgets the failures of logs that no longer need cleaning.
+        """
         now_ms = self._clock.now_ms()
         self._forget_past_failures()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
@@ -261,14 +291,14 @@ class LogCleaner:
 
         entries = [entry for _, entry in candidates.values()]
         self.metrics.max_dirty_ratio = max((entry.dirty_ratio for entry in entries), default=0.0)
-        best = dirtiest(entries)
-        if best is None:
+        chosen = dirtiest(entries)
+        if chosen is None:
             return None
-        best_key, _ = candidates[best.log]
+        chosen_key, _ = candidates[chosen.log]
         # The scan yielded to other tasks, so check again.
-        if not self._may_clean(best_key, best.log):
+        if not self._may_clean(chosen_key, chosen.log):
             return None
-        return best_key, best
+        return chosen_key, chosen
 
     def _forget_past_failures(self) -> None:
         """Forget the failures of logs that are closed or no longer compacted, or whose configuration has changed."""
@@ -278,11 +308,13 @@ class LogCleaner:
             if log not in open_logs or not log.config.compact or failed_with.config != log.config:
                 self._forget_failure(log)
             elif failed_with.start_offset != log.start_offset:
-                # The malformed batch may be deleted now. The problem stays reported until the retry shows that.
+                # The log start has moved, so the malformed batch may be gone. Allow a retry at once, but leave the
+                # problem reported until the retry has succeeded.
                 del self._uncleanable[log]
                 self._retry_at_s[log] = 0.0
 
     def _forget_failure(self, log: Log) -> None:
+        """Let a log be cleaned again, and withdraw its `CleanerStopped` problem if one was reported."""
         self._uncleanable.pop(log, None)
         self._retry_at_s.pop(log, None)
         partition_id = self._reported.pop(log, None)
@@ -299,10 +331,11 @@ class LogCleaner:
         self._logs.problems.report(Kind.CLEANER_STOPPED, f"compaction failed: {error}", partition_id)
 
     def _may_clean(self, key: TopicPartition, log: Log) -> bool:
+        """Return whether a log is compacted, is still the partition's open log, and is neither busy nor excluded."""
         return (
             log.config.compact
             and not log.failed
-            and not log.staged
+            and not log.staged  # no append is in progress
             and log.cleaning is None
             and self._logs.logs.get(key) is log
             and log not in self._uncleanable
@@ -311,15 +344,15 @@ class LogCleaner:
 
     # -- one cleaning ----------------------------------------------------------------------------------------
 
-    async def _clean(self, key: TopicPartition, best: Candidate) -> bool:
+    async def _clean(self, key: TopicPartition, chosen: Candidate) -> bool:
         """Run one cleaning and record its outcome. Return whether the clean part of the log has grown."""
-        log = best.log
+        log = chosen.log
         worker = self._make_worker()
         started_s = self._clock.monotonic()
         try:
             limit = self._removal_limit_of(log)
             self._current = cleaning = Cleaning(
-                log, self._build_job(best, limit), worker, self._removal_limit_of
+                log, self._build_job(chosen, limit), worker, self._removal_limit_of
             )
             sync_round = log.sync_round
             outcome = await drive(cleaning.steps(), self._executor)
@@ -338,19 +371,20 @@ class LogCleaner:
             self.metrics.cpu_s += getattr(worker, "cpu_s", 0.0)
             await self._run_blocking(worker.close)
         self._forget_failure(log)
-        self._note_success(best, outcome, self._clock.monotonic() - started_s)
+        self._note_success(chosen, outcome, self._clock.monotonic() - started_s)
         if outcome.removals_deferred and limit.follower_id >= 0:
             self._note_deferred(log, outcome, limit)
         self._resume_retention(log)
-        return outcome.end_offset > best.first_dirty_offset
+        return outcome.end_offset > chosen.first_dirty_offset
 
-    def _build_job(self, best: Candidate, limit: RemovalLimit) -> Job:
-        log = best.log
+    def _build_job(self, chosen: Candidate, limit: RemovalLimit) -> Job:
+        """Copy everything that the worker needs out of the log, because the worker may run in another process."""
+        log = chosen.log
         config = log.config
         return Job(
             directory=log.directory,
-            sources=tuple(sources_of(log, best.upper_offset)),
-            first_dirty_offset=best.first_dirty_offset,
+            sources=tuple(sources_of(log, chosen.upper_offset)),
+            first_dirty_offset=chosen.first_dirty_offset,
             now_ms=self._clock.now_ms(),
             segment_bytes=config.segment_bytes,
             segment_index_bytes=config.segment_index_bytes,
@@ -359,9 +393,9 @@ class LogCleaner:
             last_batches={
                 entry.producer_id: (entry.last_offset, entry.epoch)
                 for entry in log.producers
-                if entry.last_offset < best.upper_offset
+                if entry.last_offset < chosen.upper_offset
             },
-            aborted_later=aborted_later(log, best.upper_offset),
+            aborted_later=aborted_later(log, chosen.upper_offset),
             epoch_starts=[start for _, start in log.epochs.entries if start > log.start_offset],
             dedupe_buffer_bytes=self.config.dedupe_buffer_bytes,
             io_buffer_bytes=self.config.io_buffer_bytes,
@@ -376,7 +410,7 @@ class LogCleaner:
 
     # -- outcomes --------------------------------------------------------------------------------------------
 
-    def _note_success(self, best: Candidate, outcome: CleaningResult, duration_s: float) -> None:
+    def _note_success(self, chosen: Candidate, outcome: CleaningResult, duration_s: float) -> None:
         metrics = self.metrics
         metrics.cleanings += 1
         metrics.bytes_read += outcome.bytes_read + outcome.map_bytes_read
@@ -389,8 +423,8 @@ class LogCleaner:
         logger.info(
             "%s: cleaned [%d, %d) with %d keys in %.1f s: %d of %d records retained, %d bytes freed, "
             "%d segments instead of %d%s",
-            best.log.directory,
-            best.first_dirty_offset,
+            chosen.log.directory,
+            chosen.first_dirty_offset,
             outcome.end_offset,
             outcome.keys,
             duration_s,
@@ -403,7 +437,7 @@ class LogCleaner:
         )
         if outcome.records_without_key:
             logger.warning(
-                "%s: removed records without a key: %d", best.log.directory, outcome.records_without_key
+                "%s: removed records without a key: %d", chosen.log.directory, outcome.records_without_key
             )
 
     def _note_deferred(self, log: Log, outcome: CleaningResult, limit: RemovalLimit) -> None:
@@ -416,13 +450,15 @@ class LogCleaner:
         )
 
     def _note_failure(self, key: TopicPartition, log: Log, error: Exception) -> None:
+        """Log a failure, and decide whether the log is retried after a delay or becomes uncleanable."""
         if log.failed:
             # The log is offline. It becomes a candidate again when it is reopened.
             logger.warning("%s: cleaning stopped because the log is offline: %s", log.directory, error)
             self.metrics.aborted += 1
             return
         self.metrics.failed += 1
-        # Damage that arose after the verification is found by the next one, and then repaired.
+        # The log was verified before the cleaning, so a corrupt batch is new damage. The verification before the retry
+        # will find that damage and have it repaired, so a retry can succeed.
         is_repairable = isinstance(error, CorruptBatch) and self._verify is not None
         if isinstance(error, OSError) or is_repairable:
             logger.warning("%s: cleaning failed, retrying in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
@@ -454,12 +490,13 @@ class LogCleaner:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A log with a cleanable part."""
+    """How a log divides into a clean and a cleanable part at one moment. The module's diagram shows the two offsets."""
 
     log: Log
     first_dirty_offset: int
     upper_offset: int
     clean_bytes: int
+    """Bytes of the segments before the one that contains the first dirty offset."""
     dirty_bytes: int
     """Bytes of the segments from the first dirty offset up to the upper offset."""
     overdue: bool
@@ -480,7 +517,14 @@ class Candidate:
 
 
 def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: int) -> Candidate:
-    """Compute the cleanable range of a log, and start reading unknown times. Raises DiskError, CorruptBatch."""
+    """Compute the cleanable range of a log. Raises DiskError, CorruptBatch.
+
+    `cleaned_offset` is the log's entry in `cleaner-offset-checkpoint`, or None if it has no entry. `stable_offset` is its
+    last stable offset.
+
+    `min.compaction.lag.ms` needs the time of each segment's newest record, which some batch headers lack. In that case,
+    this function starts to read the times from the records, and the segment counts as too young until they are known.
+    """
     config = log.config
     first_dirty = first_dirty_offset(log, cleaned_offset)
     limit = min(stable_offset, log.recovery_point, log.active.base_offset)
@@ -512,6 +556,7 @@ def first_dirty_offset(log: Log, cleaned_offset: int | None) -> int:
 
 
 def _overdue(dirty: Sequence[Segment], config: LogConfig, now_ms: int) -> bool:
+    """Return whether the first record of some dirty segment has waited longer than `max.compaction.lag.ms`."""
     if config.max_compaction_lag_ms == LONG_MAX:
         return False
     cutoff_ms = now_ms - config.max_compaction_lag_ms
@@ -519,7 +564,10 @@ def _overdue(dirty: Sequence[Segment], config: LogConfig, now_ms: int) -> bool:
 
 
 def _first_record_ms(segment: Segment) -> int:
-    """Return the time of a segment's first batch, even if its header lacks the largest timestamp, or else -1."""
+    """Return the timestamp of a segment's first batch, or -1 if it has none.
+
+    That is normally the batch's largest timestamp. If the header lacks it, the timestamp of the first record is used.
+    """
     timestamp = segment.load_first_timestamp()
     if timestamp >= 0:
         return timestamp
@@ -539,7 +587,9 @@ def dirtiest(candidates: Iterable[Candidate]) -> Candidate | None:
 def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]:
     """Return the aborted transactions that begin below `upper_offset` and have their marker at or above it.
 
-    All earlier ones are flushed to the index files, where the worker reads them. Raises DiskError, KafkaError.
+    The worker learns of aborted transactions from the index files of the segments that it cleans. A transaction is
+    indexed in the segment of its marker, so the worker would miss these. For all others, this function flushes the index
+    files. Raises DiskError, KafkaError.
     """
     log.flush_transactions()
     return tuple(log.aborted_transactions(upper_offset, upper_offset))
@@ -551,7 +601,8 @@ def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
     for segment, next_segment in pairwise(log.segments):
         if segment.base_offset >= upper_offset:
             continue
-        # Damage below the log start needs no repair, so the cleaning begins after it.
+        # Damaged batches below the log start are deleted and will never be repaired. The worker could not parse them, so
+        # it begins to read after them.
         deleted_damage = [damaged for damaged in segment.damage if damaged.end_offset <= log.start_offset]
         source = SourceSegment(
             segment.path,
@@ -565,6 +616,7 @@ def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
     return sources
 
 
+#: A cleaning as a generator. It yields blocking functions, and its driver sends back the result of each one.
 Steps = Generator[Work, Any, "CleaningResult"]
 
 
@@ -574,8 +626,11 @@ class CleaningResult:
 
     end_offset: int
     map_full: bool = False
+    """Whether the cleaning stopped early, because the map had no room for more keys."""
     keys: int = 0
+    """The number of distinct keys in the map."""
     map_bytes_read: int = 0
+    """The bytes that were read to build the map. `bytes_read` counts those that were read to copy the records."""
     bytes_read: int = 0
     bytes_written: int = 0
     bytes_freed: int = 0
@@ -615,20 +670,27 @@ class Cleaning(SegmentSwap):
         super().abort()
         self.worker.cancel()
 
-    def _build(self) -> Mapped:
-        """Build the offset map and record how far the log will be compacted. Blocks."""
+    def _build_offset_map(self) -> Mapped:
+        """Have the worker map each key to its latest offset, and record how far the log will be compacted. Blocks."""
         mapped = self.worker.build(self.job)
+        # A record can also be removed because of an abort marker after the mapped range. Such markers lie below the high
+        # watermark, so the recorded offset must reach that far.
         compacted_below = max(mapped.end_offset, self.job.high_watermark)
-        self.log.compaction.prepare_cleaning(compacted_below, 0, self._is_aborted)
+        self.log.compaction.prepare_cleaning(compacted_below, removed_below=0, is_aborted=self._is_aborted)
         return mapped
 
-    def _write(self, group: Group) -> Cleaned:
-        """Write a replacement and record the offset below which it lacks tombstones and markers. Blocks."""
+    def _write_replacement(self, group: Group) -> Cleaned:
+        """Have the worker write the segment that replaces a group. Blocks.
+
+        If the new segment lacks tombstones or markers, that is recorded durably before the segment can enter the log.
+        """
         log = self.log
         cleaned = self.worker.write(group)
         if cleaned.changed and cleaned.removed_below:
             try:
-                log.compaction.prepare_cleaning(0, cleaned.removed_below, self._is_aborted)
+                log.compaction.prepare_cleaning(
+                    compacted_below=0, removed_below=cleaned.removed_below, is_aborted=self._is_aborted
+                )
             except OSError:
                 remove_files(log, self._replacement(group.base_offset).paths())
                 raise
@@ -638,13 +700,15 @@ class Cleaning(SegmentSwap):
         """Clean each group, yielding the blocking work. Raises CleaningAborted and any exception of that work."""
         log = self.log
         with self._running():
-            mapped: Mapped = yield self._after_changes(log.transaction_check(), self._build)
+            # The worker reads the transaction indexes from their files, so first wait for the log's queued writes and
+            # check that they have succeeded.
+            mapped: Mapped = yield self._after_changes(log.transaction_check(), self._build_offset_map)
             self._raise_if_aborted()
             log.compaction.note_mapped(mapped.end_offset)
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
                 self._raise_if_aborted()
-                cleaned: Cleaned = yield partial(self._write, group)
+                cleaned: Cleaned = yield partial(self._write_replacement, group)
                 outcome.add(group, cleaned)
                 if cleaned.changed:
                     yield from self._swap_group(group, cleaned)
@@ -652,6 +716,7 @@ class Cleaning(SegmentSwap):
             return outcome
 
     def _swap_group(self, group: Group, cleaned: Cleaned) -> Generator[Work, Any, None]:
+        """Replace the segments of a group with the new one. If they have changed meanwhile, discard it and abort."""
         log = self.log
         old = [
             segment
@@ -665,12 +730,16 @@ class Cleaning(SegmentSwap):
         if self.aborted or log.failed or sources_changed:
             yield lambda: remove_files(log, new.paths())
             raise CleaningAborted
-        yield from self._swap(old, [new], partial(self._admit, cleaned))
+        yield from self._swap(old, [new], partial(self._confirm_removal, cleaned))
 
-    def _admit(self, cleaned: Cleaned) -> None:
-        """Count the removal of tombstones and markers. Raises CleaningAborted if the limit no longer allows it."""
+    def _confirm_removal(self, cleaned: Cleaned) -> None:
+        """Check the `RemovalLimit` once more just before a new segment enters the log, and count the removal.
+
+        Raises CleaningAborted if the segment lacks tombstones or markers that must now be kept.
+        """
         if cleaned.removed_below:
-            # A follower may have begun to copy, or a coordinator to load, since the job was created.
+            # The limit may have dropped since the job was created, because a follower has begun to copy the log or a
+            # coordinator has begun to load it.
             if cleaned.removed_below > self.removal_limit_of(self.log).offset:
                 raise CleaningAborted
             self.log.compaction.count_removal()

@@ -1,7 +1,15 @@
-"""The cleaner's work on one batch: pure functions that index its keys, filter its records and write the new batch.
+"""Compacts a single record batch. `cleaner_worker.py` calls these functions for each batch, and does all the I/O.
 
-`wire.scanner` reads the records, and retained records are copied byte for byte. Timestamps are re-encoded only when a batch
-gets a delete horizon (KIP-534), because they become relative to the horizon.
+Compaction keeps only the latest record for each key, and needs two passes over the log:
+
+1. `index_keys` fills the *offset map*, named `latest` here, which has the highest offset of each key.
+2. `select_records` picks the records of a batch that no later record supersedes. `rewrite_batch` builds a new batch from
+   them. If none is left but the batch's header is still needed, `empty_batch` builds a batch without records.
+
+A *tombstone* is a record with a null value, which deletes its key. It must stay long enough for consumers to see it. The
+first cleaning that retains a tombstone therefore gives its batch a *delete horizon* (KIP-534), the time after which a later
+cleaning may remove the tombstone. The horizon is stored in place of the batch's base timestamp. Record timestamps are
+relative to that field, so they are encoded again at this point. In all other cases, records are copied byte for byte.
 
 A batch that loses records keeps its offset range, producer epoch, sequence numbers, leader epoch, codec and timestamp type.
 It also keeps its base timestamp, whereas Kafka resets that to the timestamp of the first retained record. Record timestamps
@@ -38,10 +46,13 @@ def index_keys(
     header: BatchHeader,
     start_offset: int,
 ) -> int:
-    """Add the keys of the records in `data[position:end]` to `latest`, skipping records below `start_offset`.
+    """Enter the offset of each record of a batch into `latest`, which may hold at most `max_keys` keys.
 
-    Returns the offset after the batch, or the offset of the first record whose key does not fit into `latest`. Raises
-    DecodeError for malformed records.
+    `data[position:end]` are the batch's uncompressed records. Those below `start_offset` are skipped, because an earlier
+    cleaning has covered them.
+
+    Return the offset up to which the map is now complete. That is the offset after the batch or, if the map is full, the
+    offset of the first record whose key did not fit. Raises DecodeError for malformed records.
     """
     try:
         scanner = Scanner(data, position, end, header.record_count, header.base_timestamp)
@@ -52,12 +63,15 @@ def index_keys(
 
 
 class Selection(NamedTuple):
-    """The retained records of a batch, uncompressed. `tombstones` is true if any of them has a null value."""
+    """The records of one batch that survive a cleaning."""
 
     records: bytes
+    """The encoded records, uncompressed."""
     max_timestamp: int
     kept: int
+    """The number of records in `records`."""
     tombstones: bool
+    """Whether any of them is a tombstone, so that the batch needs a delete horizon."""
     keyless: int
     """The number of records that were dropped because they have no key."""
 
@@ -72,16 +86,18 @@ def select_records(
     *,
     drop_tombstones: bool,
 ) -> Selection:
-    """Select the records in `data[position:end]` to retain.
+    """Select the records to retain from `data[position:end]`, which are the uncompressed records of a batch.
 
-    A record below `mapped_end` is retained unless `latest` has a later offset for its key. All records from `mapped_end` on
-    are retained. Raises DecodeError for malformed records.
+    `latest` covers the log up to `mapped_end`, so all records from that offset on are retained. A record below it is
+    dropped if `latest` has a later offset for its key, or if it has no key. The caller sets `drop_tombstones` if the
+    batch's tombstones may be removed too. Raises DecodeError for malformed records.
     """
     try:
         scanner = Scanner(data, position, end, header.record_count, header.base_timestamp)
         records = scanner.select(data, latest, header.base_offset, mapped_end, drop_tombstones)
     except DecodeError as error:
         raise _malformed(header, error) from error
+    # With LogAppendTime, the header's timestamp applies to all records, whatever their own timestamps say.
     max_timestamp = header.max_timestamp if header.is_log_append_time else scanner.max_timestamp
     return Selection(
         records, max_timestamp, scanner.retained_count, scanner.has_tombstones, scanner.keyless_count
@@ -113,7 +129,11 @@ def rewrite_batch(
 
 
 def empty_batch(header: BatchHeader) -> bytearray:
-    """Return a batch without records that keeps offsets, producer, sequences and the largest timestamp."""
+    """Return a batch without records that has the offsets, producer, sequences and largest timestamp of `header`.
+
+    The cleaner leaves such a batch when it has removed all records but the header is still needed, for example because it
+    has a producer's last sequence number.
+    """
     batch = bytearray(HEADER_SIZE)
     attributes = header.attributes & ~(COMPRESSION_MASK | DELETE_HORIZON_FLAG)
     _write_header(batch, header, attributes, NO_TIMESTAMP, header.max_timestamp, 0)
@@ -128,6 +148,7 @@ def _write_header(
     max_timestamp: int,
     record_count: int,
 ) -> None:
+    """Fill in the header and the checksum of `batch`. Fields that are not arguments are copied from the old `header`."""
     HEADER.pack_into(
         batch,
         0,

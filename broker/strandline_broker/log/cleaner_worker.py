@@ -1,11 +1,21 @@
-"""The slow part of a cleaning: reading the segments and copying the retained records to new ones.
+"""Does the slow part of compacting a log: reading its segments and copying the retained records to new ones.
+
+`cleaner.py` chooses a log, describes the work in a `Job`, and calls a `Worker` in two phases:
+
+1. `build` reads the *dirty* part of the log, which no earlier cleaning has covered. It fills the *offset map*, which has
+   the latest offset of each key.
+2. `write` is called for each `Group` of consecutive segments. It copies them into one new segment, the *replacement*, and
+   omits every record for whose key the map has a later offset.
 
 `InlineWorker` does the work in the calling thread. A broker uses a child process instead (`ChildWorker`), because CPU-bound
 Python code in a thread would make every request on the event loop wait for the GIL.
 
 The input is sealed segments, which never change, and the output is `.cleaned` files, which have no readers. The worker
-therefore need not know whether the log still exists. `build` reads the dirty part and maps every key to its latest offset.
-`write` then copies each group of segments into one new segment and omits the superseded records.
+therefore need not know whether the log still exists.
+
+A *tombstone*, which is a record that deletes its key, must stay long enough for consumers to see it. The first cleaning
+gives its batch a *delete horizon*, which lies `delete.retention.ms` in the future. After that time the tombstone has
+*expired*, and a cleaning may remove it.
 
 Records of aborted transactions are removed, and those of committed transactions are compacted normally. A marker is
 retained while any batch of its transaction remains, and then for `delete.retention.ms` like a tombstone, because a consumer
@@ -120,6 +130,7 @@ def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: Log
         if source.base_offset >= end_offset:
             break
         group = groups[-1] if groups else None
+        # Assume that compaction removes nothing, because the replacement must fit into one segment even then.
         if (
             group is None
             or len(group) >= MAX_GROUP_SEGMENTS
@@ -137,9 +148,11 @@ def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: Log
 
 def _index_bytes(size: int, config: LogConfig) -> int:
     """Return the maximum size of the larger index of a segment of `size` bytes."""
+    # An index gets at most one entry per interval and per batch. The time index has the larger entries.
     return (size // max(config.index_interval_bytes, HEADER_SIZE) + 2) * _TIME_INDEX_ENTRY_BYTES
 
 
+#: The most memory that one key in the offset map needs. The module's docstring has the calculation.
 ENTRY_BYTES = 208
 DEFAULT_DEDUPE_BUFFER_BYTES = 128 << 20
 DEFAULT_IO_BUFFER_BYTES = 512 << 10
@@ -147,18 +160,27 @@ DEFAULT_IO_BUFFER_BYTES = 512 << 10
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """Everything that a worker needs to clean a log."""
+    """Everything that a worker needs to clean a log, as plain values that can be sent to a child process.
+
+    Fields without a comment are copies of the topic's settings or of `CleanerConfig`.
+    """
 
     directory: str
     sources: tuple[SourceSegment, ...]
+    """All segments that may be cleaned, including those that earlier cleanings have covered."""
     first_dirty_offset: int
+    """Where the offset map begins. Below this offset, each key already occurs only once."""
     now_ms: int
     segment_bytes: int
     segment_index_bytes: int
     index_interval_bytes: int
     delete_retention_ms: int
     last_batches: dict[int, tuple[int, int]]
-    """Maps each active producer to (offset of its last record, epoch). The offset is -1 if it has only a marker."""
+    """By the id of each active producer, the offset of its last record and its epoch.
+
+    The batch with that record is retained, so that the producer's state can be rebuilt from the log. The offset is -1 if
+    the producer has only a marker in this epoch.
+    """
     aborted_later: tuple[AbortedTransaction, ...] = ()
     """Aborted transactions that begin in the sources but have their markers in later segments."""
     epoch_starts: Sequence[int] = ()
@@ -176,7 +198,11 @@ class Job:
 
     @property
     def delete_horizon_ms(self) -> int:
-        """When tombstones may be removed. The limit leaves room for the timestamp deltas, which are relative to it."""
+        """The delete horizon for the batches that get one in this cleaning.
+
+        Record timestamps are stored as 64-bit differences from the horizon. It is capped so that they cannot overflow
+        with a huge `delete.retention.ms`.
+        """
         return min(self.now_ms + self.delete_retention_ms, LONG_MAX // 2)
 
     def log_config(self) -> LogConfig:
@@ -240,7 +266,12 @@ class CleaningAborted(Exception):  # noqa: N818 # a cancellation, not an error
 
 
 class TransactionTracker:
-    """Tracks which batches belong to aborted transactions. The caller must pass all batches in offset order."""
+    """Tells the cleaner which batches belong to aborted transactions, while it walks through a log.
+
+    A batch does not say how its transaction ended. The tracker knows the offset range and the producer of each aborted
+    transaction, and follows which of them are open at the current position. The caller must therefore pass every data
+    batch to `is_aborted` and every marker to `end`, in offset order.
+    """
 
     __slots__ = ("_aborted", "_upcoming", "_with_batches")
 
@@ -261,7 +292,7 @@ class TransactionTracker:
             self._aborted[transaction.producer_id] = transaction
 
     def is_aborted(self, header: BatchHeader) -> bool:
-        """Return whether the next batch belongs to an aborted transaction."""
+        """Move on to a data batch, and return whether it belongs to an aborted transaction."""
         if not header.is_transactional:
             return False
         self._advance(header.last_offset)
@@ -269,18 +300,26 @@ class TransactionTracker:
         return header.producer_id in self._aborted
 
     def end(self, marker: BatchHeader) -> tuple[bool, AbortedTransaction | None]:
-        """Process a marker. Return whether its transaction had batches, and the transaction if it was aborted."""
+        """Move on to a marker, which ends its producer's transaction.
+
+        Return whether the log still has batches of that transaction, and the transaction itself if it was aborted.
+        """
         self._advance(marker.last_offset)
         had_batches = marker.producer_id in self._with_batches
         self._with_batches.discard(marker.producer_id)
         return had_batches, self._aborted.pop(marker.producer_id, None)
 
 
+#: The size of the file cache for one replacement, which consists of a log file and its indexes.
 _OPEN_FILES = 8
 
 
 class InlineWorker:
-    """A `Worker` that runs in the calling thread."""
+    """A `Worker` that runs in the calling thread. The child process of a `ChildWorker` uses it too.
+
+    `build` must be called first, because it sets up the job, the rate limit and the transaction tracker for `write`. The
+    groups must then be written in offset order.
+    """
 
     def __init__(
         self,
@@ -308,8 +347,11 @@ class InlineWorker:
         """Free the offset map."""
         self._latest = {}
 
-    def _progress(self, byte_count: int) -> None:
-        """Count bytes against the rate limit, which may sleep. Raises CleaningAborted after `cancel`."""
+    def _throttle_or_abort(self, byte_count: int) -> None:
+        """Pause between two chunks: stop if the work was cancelled, and sleep if `byte_count` exceeds the rate limit.
+
+        Raises CleaningAborted after `cancel`.
+        """
         if self._check is not None:
             self._check()
         if self._cancelled:
@@ -336,7 +378,7 @@ class InlineWorker:
                 continue
             for chunk, batches in self._chunks(source):
                 bytes_read += len(chunk)
-                is_full = self._index(source, chunk, batches, max_keys)
+                is_full = self._index_chunk(source, chunk, batches, max_keys)
                 if is_full:
                     break
             if is_full:
@@ -356,11 +398,12 @@ class InlineWorker:
                 raise
             return []
         if len(aborted) < source.aborted_count:
-            # Aborted values would supersede committed ones.
+            # Without the lost entries, aborted records would count as committed. They would then supersede committed
+            # records with the same keys, and the cleaning would remove those.
             raise DecodeError(f"{source.path}: the transaction index has lost entries")
         return aborted
 
-    def _index(
+    def _index_chunk(
         self, source: SourceSegment, chunk: bytes, batches: list[tuple[int, BatchHeader]], max_keys: int
     ) -> bool:
         """Add the keys of a chunk to the offset map, and return whether the map is full."""
@@ -372,17 +415,20 @@ class InlineWorker:
             if header.is_control:
                 self._transactions.end(header)
             elif not self._transactions.is_aborted(header):
-                data, position, end = _records(source, chunk, start, header)
+                data, position, end = _uncompressed_records(source, chunk, start, header)
                 end_offset = index_keys(self._latest, max_keys, data, position, end, header, first_dirty)
             self._mapped_end = max(self._mapped_end, end_offset)
             if end_offset < header.next_offset:
-                return True
+                return True  # `index_keys` stopped within the batch, at a key that did not fit
         return False
 
     # -- the replacement -------------------------------------------------------------------------------------
 
     def write(self, group: Group) -> Cleaned:
-        """Copy the retained records of a group into a new segment."""
+        """Copy the retained records of a group into a new segment, and sync it.
+
+        If the new segment is empty, or is only a copy of a single source, it is removed again and `changed` is false.
+        """
         job = self._job
         files = FileCache(self._disk, _OPEN_FILES)
         segment = Segment(
@@ -397,7 +443,8 @@ class InlineWorker:
             if result.changed and segment.size:
                 for file in segment.seal():
                     file.datasync()
-                # A log keeps the entries of a failed write in memory, but this segment reaches the log only as files.
+                # A segment does not raise an error if it cannot write an index, but keeps the entries in memory. That is
+                # not enough here, because only the files of this segment reach the log.
                 has_unwritten_aborts = bool(segment.transactions and segment.transactions.is_dirty)
                 if segment.has_unwritten_index or has_unwritten_aborts:
                     raise DiskError(
@@ -433,17 +480,19 @@ class InlineWorker:
                         raise CorruptBatch(source.path, -1, f"wrong checksum of {where}")
                     result.records_read += header.record_count
                     ends_group = is_last_source and position == source.size
-                    keep = ends_group or header.base_offset in epoch_starts
+                    # Two kinds of batch stay even without records. The group's last batch makes the new segment end where
+                    # the next one begins, and a new replica learns each leader epoch from the epoch's first batch.
+                    keep_if_empty = ends_group or header.base_offset in epoch_starts
                     if header.is_control:
                         cleaned_batch, timestamp = self._clean_marker(
-                            source, chunk, batch, start, header, result, segment, keep=keep
+                            source, chunk, batch, start, header, result, segment, keep_if_empty=keep_if_empty
                         )
                     else:
                         cleaned_batch, timestamp = self._clean_batch(
-                            source, chunk, batch, start, header, result, keep=keep
+                            source, chunk, batch, start, header, result, keep_if_empty=keep_if_empty
                         )
                     if cleaned_batch is not batch:
-                        rewritten = True
+                        rewritten = True  # an unchanged batch is returned as the same object
                     if cleaned_batch is not None:
                         size = len(cleaned_batch)
                         output.append(
@@ -453,7 +502,7 @@ class InlineWorker:
                 if output:
                     segment.append(output, byte_count)
                 result.bytes_read += len(chunk)
-                self._progress(byte_count)
+                self._throttle_or_abort(byte_count)
         return rewritten
 
     def _clean_batch(
@@ -465,24 +514,28 @@ class InlineWorker:
         header: BatchHeader,
         result: Cleaned,
         *,
-        keep: bool,
+        keep_if_empty: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
-        """Return the cleaned batch, or None if it is removed, and its largest timestamp.
+        """Return what replaces a data batch in the new segment, and its largest timestamp. Update the counts in `result`.
 
-        Some batches are retained even without records: a producer's last batch, and those for which the caller sets `keep`.
-        These are the first batch of a leader epoch and the last batch of the group, which makes the new segment end where
-        the next one begins.
+        The replacement is `batch` itself if nothing changes, a new batch if something does, or None if the batch is
+        removed. `batch` is a view of `chunk` that begins at `start`.
+
+        A batch that loses all its records stays as an empty batch if the caller sets `keep_if_empty`, or if it is the
+        last batch of an active producer.
         """
+        # The tracker must see every batch, so ask it before any early return.
         is_aborted = self._transactions.is_aborted(header)
         if header.base_offset >= self._mapped_end:
+            # The offset map does not reach this batch, so a later cleaning will handle it.
             result.records_kept += header.record_count
             return batch, header.max_timestamp
-        keep = keep or self._is_last_of_producer(header)
+        keep_if_empty = keep_if_empty or self._is_last_of_producer(header)
         if header.record_count == 0:
-            return (batch if keep else None), header.max_timestamp
+            return (batch if keep_if_empty else None), header.max_timestamp
         if is_aborted or header.next_offset <= self._job.deleted_below:
-            return (empty_batch(header) if keep else None), header.max_timestamp
-        data, position, end = _records(source, chunk, start, header)
+            return (empty_batch(header) if keep_if_empty else None), header.max_timestamp
+        data, position, end = _uncompressed_records(source, chunk, start, header)
         job = self._job
         selection = select_records(
             self._latest,
@@ -494,11 +547,12 @@ class InlineWorker:
             drop_tombstones=self._claim_removal(header, result),
         )
         if selection.tombstones and self._is_expired(header):
+            # Expired tombstones are left only if `removable_below` has protected them.
             result.removals_deferred += 1
         result.records_kept += selection.kept
         result.records_without_key += selection.keyless
         if selection.kept == 0:
-            return (empty_batch(header) if keep else None), header.max_timestamp
+            return (empty_batch(header) if keep_if_empty else None), header.max_timestamp
         needs_horizon = selection.tombstones and not header.has_delete_horizon
         new_horizon = job.delete_horizon_ms if needs_horizon else None
         if selection.kept == header.record_count and new_horizon is None:
@@ -515,9 +569,16 @@ class InlineWorker:
         result: Cleaned,
         segment: Segment,
         *,
-        keep: bool,
+        keep_if_empty: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
-        """Clean a control batch like `_clean_batch`. Index its aborted transaction in `segment` if that is still needed."""
+        """Return what replaces a control batch, in the same way as `_clean_batch`.
+
+        A marker goes through three stages, in separate cleanings:
+
+        1. While batches of its transaction remain, it is copied. An abort is also added to the index of `segment`.
+        2. When none remains, it gets a delete horizon.
+        3. When the horizon has passed, it is removed.
+        """
         had_batches, aborted = self._transactions.end(header)
         is_still_needed = had_batches or not header.is_transactional or header.base_offset >= self._mapped_end
         if is_still_needed:
@@ -528,20 +589,21 @@ class InlineWorker:
 
         if not header.record_count:
             # An earlier cleaning has removed the marker and left this empty batch.
-            keep = keep or self._is_last_of_producer(header)
-            return (batch if keep else None), header.max_timestamp
+            keep_if_empty = keep_if_empty or self._is_last_of_producer(header)
+            return (batch if keep_if_empty else None), header.max_timestamp
 
         if not header.has_delete_horizon:
             # No batch of the transaction remains, so `delete.retention.ms` starts now for its marker.
-            data, position, end = _records(source, chunk, start, header)
+            data, position, end = _uncompressed_records(source, chunk, start, header)
+            # With an empty map that ends at offset 0, the selection retains every record.
             everything = select_records({}, 0, data, position, end, header, drop_tombstones=False)
             result.records_kept += header.record_count
             return rewrite_batch(everything, header, self._job.delete_horizon_ms)
 
         is_removed = self._claim_removal(header, result)
         if is_removed:
-            keep = keep or self._is_last_of_producer(header)
-            return (empty_batch(header) if keep else None), header.max_timestamp
+            keep_if_empty = keep_if_empty or self._is_last_of_producer(header)
+            return (empty_batch(header) if keep_if_empty else None), header.max_timestamp
 
         if self._is_expired(header):
             result.removals_deferred += 1
@@ -553,7 +615,11 @@ class InlineWorker:
         return header.has_delete_horizon and header.base_timestamp <= self._job.now_ms
 
     def _claim_removal(self, header: BatchHeader, result: Cleaned) -> bool:
-        """Return whether the tombstones or the marker of a batch may be removed, and if so record that in `result`."""
+        """Return whether the tombstones or the marker of a batch may be removed.
+
+        They must have expired, and lie below `Job.removable_below`. If so, this also raises `result.removed_below`, from
+        which the log learns that a replica may have missed them.
+        """
         if not self._is_expired(header) or header.next_offset > self._job.removable_below:
             return False
         result.removed_below = header.next_offset
@@ -589,14 +655,18 @@ class InlineWorker:
             if not batches:
                 raise CorruptBatch(source.path, position, "the file ends within a batch")
             position += used
-            self._progress(len(chunk))
+            self._throttle_or_abort(len(chunk))
             yield chunk, batches
 
 
 def _read_batches(
     file: File, source: SourceSegment, position: int, wanted: int
 ) -> tuple[bytes, list[tuple[int, BatchHeader]], int]:
-    """Return (chunk, whole batches, their total size). If no batch fits, the size is that of the first batch."""
+    """Read `wanted` bytes at `position`, and find the batches that lie completely within them.
+
+    Return the bytes, the start and header of each such batch, and a size. If there are batches, that is their total size.
+    If there are none, it is the number of bytes that the caller must read in order to get further.
+    """
     chunk = file.pread(wanted, position)
     batches: list[tuple[int, BatchHeader]] = []
     start = 0
@@ -615,7 +685,9 @@ def _read_batches(
     return chunk, batches, header.size
 
 
-def _records(source: SourceSegment, chunk: bytes, start: int, header: BatchHeader) -> tuple[bytes, int, int]:
+def _uncompressed_records(
+    source: SourceSegment, chunk: bytes, start: int, header: BatchHeader
+) -> tuple[bytes, int, int]:
     """Return (buffer, start, end) of the decompressed records of a batch."""
     if not header.compression:
         return chunk, start + HEADER_SIZE, start + header.size
@@ -667,6 +739,7 @@ class Throttle:
 
 
 _MODULE = "strandline_broker.log.cleaner_worker"
+#: The lowest scheduling priority, so that the child uses only CPU time that the broker does not need.
 _NICENESS = 19
 _EXIT_TIMEOUT_S = 10.0
 
@@ -702,6 +775,11 @@ class ChildWorker:
             raise
 
     def _request(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Send one request to the child, and wait for its result.
+
+        An error that the child reports is raised here. If the child exits without a response, this raises CleaningAborted
+        after `cancel`, and otherwise ChildDied.
+        """
         process = self._process
         assert process is not None, "`build` must be called first"
         assert process.stdin is not None
@@ -766,6 +844,7 @@ class ChildDied(OSError):  # noqa: N818 # named for the condition
 
 
 def _to_exception(response: dict[str, Any]) -> Exception:
+    """Rebuild, in the parent, the exception that `_to_error_response` has described in the child."""
     message = response["message"]
     match response["error"]:
         case "corrupt":
@@ -787,6 +866,8 @@ def main() -> None:
 
 
 def _serve(root: str, parent: int, requests: TextIO, responses: TextIO) -> None:
+    """Answer requests in the child until its input is closed. `parent` is the process id of the broker."""
+
     def check() -> None:
         if os.getppid() != parent:
             os._exit(1)  # the parent has died
@@ -806,6 +887,7 @@ def _serve(root: str, parent: int, requests: TextIO, responses: TextIO) -> None:
 def _handle_request(worker: InlineWorker, request: dict[str, Any]) -> Mapped | Cleaned:
     if "build" in request:
         job = request["build"]
+        # JSON has turned tuples into lists, dataclasses into objects and integer keys into strings. Undo that.
         job["sources"] = tuple(SourceSegment(**source) for source in job["sources"])
         job["aborted_later"] = tuple(AbortedTransaction(*transaction) for transaction in job["aborted_later"])
         job["last_batches"] = {int(key): tuple(value) for key, value in job["last_batches"].items()}
@@ -831,6 +913,7 @@ def _to_error_response(error: Exception) -> dict[str, Any]:
             "path": error.filename,
         }
     if isinstance(error, MemoryError):
+        # The cleaner retries after a disk error, and a shortage of memory may pass too.
         return {"error": "disk", "errno": None, "message": "out of memory", "path": None}
     return {"error": "other", "message": repr(error)}
 

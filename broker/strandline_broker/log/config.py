@@ -1,6 +1,13 @@
-"""The topic configuration that applies to a log. It is immutable, so a dynamic change replaces it as a whole.
+"""The topic settings that affect a log, parsed into typed values.
 
-Source: Kafka `LogConfig`, `TopicConfig`. Names and defaults are Kafka's with dots as underscores.
+A topic's configuration is a mapping of strings. `LogConfig.from_topic_config` parses the keys that concern the log once,
+so that an append reads plain attributes. A `LogConfig` is immutable. When the topic's configuration changes, the log gets
+a new object, so no code ever sees half of a change.
+
+Each field is named after its setting, with underscores for dots: `segment.bytes` is `segment_bytes`. The names and
+defaults are Kafka's, except for the settings of mirrors, which only Strandline has.
+
+Source: Kafka `LogConfig`, `TopicConfig`.
 """
 
 from __future__ import annotations
@@ -15,15 +22,22 @@ LONG_MAX = (1 << 63) - 1
 UNLIMITED_RECORD_BYTES = (1 << 31) - 9
 """Kafka's default of `max.decompressed.message.bytes`, which is the size of the largest Java array."""
 _DAY_MS = 24 * 60 * 60 * 1000
+
+# `max.message.bytes` limits a batch after compression, and a small compressed batch can hold a huge amount of data. The
+# next four constants derive two further limits from that setting.
 UNPACKED_BYTES_MIN = 32 << 20
+"""The uncompressed size that a batch written by a coordinator may always have."""
 UNPACKED_PER_MESSAGE_BYTE = 16
-"""A coordinator's batch may decompress to this multiple of `max.message.bytes`, and always to the minimum above."""
+"""A coordinator's batch may also have this multiple of `max.message.bytes` before compression, if that is more."""
 BATCH_RECORDS_MIN = 250_000
+"""The number of records that a batch may always have."""
 _BYTES_PER_RECORD = 5
-"""A batch may hold one record per this many bytes of `max.message.bytes`, but at least `BATCH_RECORDS_MIN`.
+"""A batch may also have one record per this many bytes of `max.message.bytes`, if that is more.
 
 The smallest record has 7 bytes, so only a compressed batch can exceed this limit.
 """
+
+#: The codec for each value of `compression.type`. None means that batches keep the codec that their producer chose.
 _CODECS: dict[str, Compression | None] = {
     "producer": None,
     "uncompressed": Compression.NONE,
@@ -58,25 +72,29 @@ class LogConfig:
     max_compaction_lag_ms: int = LONG_MAX
     min_cleanable_dirty_ratio: float = 0.5
     remote_storage_enable: bool | None = None
-    """None means enabled if the Cluster has a bucket."""
+    """Whether segments are uploaded to the bucket. None means that the topic does not say, which counts as enabled."""
     remote_log_copy_disable: bool = False
     local_retention_ms: int = -2
+    """How long uploaded records stay on the local disk. Kafka's special value -2 means as long as `retention_ms`."""
     local_retention_bytes: int = -2
+    """The same limit by size. -2 means as much as `retention_bytes`."""
     mirror_source: str = ""
+    """Set if the topic is a *mirror*, which copies a topic of another cluster. Empty for an ordinary topic."""
     mirror_promoted: bool = False
+    """Whether the mirror has been turned into an ordinary topic that accepts producers."""
     # Derived values, precomputed because every append reads them.
     codec: Compression | None = field(init=False)
     """The codec that batches must have on disk, or None to keep the producer's codec."""
     log_append_time: bool = field(init=False)
     """Whether the broker's clock sets the record timestamps."""
     restricts_records: bool = field(init=False)
-    """Whether a setting restricts keys, old timestamps or record sizes."""
+    """Whether validation must check each record, because a key is required or its age or size is limited."""
     max_batch_records: int = field(init=False)
     """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
     roll_ms: int = field(init=False)
     """The age at which a segment is rolled: `segment.ms`, capped by `max.compaction.lag.ms` in a compacted log."""
     is_following: bool = field(init=False)
-    """Whether only a mirror appends to the log, because the source cluster assigns its offsets."""
+    """Whether the topic is a mirror that is not promoted. Its source assigns the offsets, so no client may write."""
 
     def __post_init__(self) -> None:
         if self.message_timestamp_type not in ("CreateTime", "LogAppendTime"):
@@ -87,6 +105,7 @@ class LogConfig:
             raise ValueError(f"cleanup.policy={sorted(self.cleanup_policy)!r}")
         if self.segment_bytes < 1 or self.segment_index_bytes < 4 or self.index_interval_bytes < 0:
             raise ValueError("segment.bytes, segment.index.bytes and index.interval.bytes must be positive")
+        # The dataclass is frozen, so the derived fields cannot be set by a normal assignment.
         object.__setattr__(self, "codec", _CODECS[self.compression_type])
         object.__setattr__(self, "log_append_time", self.message_timestamp_type == "LogAppendTime")
         limits_age = self.message_timestamp_before_max_ms != LONG_MAX
@@ -107,7 +126,11 @@ class LogConfig:
 
     @property
     def max_coordinator_batch_bytes(self) -> int:
-        """Maximum decompressed size of a coordinator's batch. It is lower, because the event loop compresses it."""
+        """The largest uncompressed size of a batch that a coordinator writes to its internal topic.
+
+        This is lower than `max_decompressed_bytes`, because the event loop compresses such a batch and serves no client
+        meanwhile.
+        """
         wanted = max(UNPACKED_BYTES_MIN, self.max_message_bytes * UNPACKED_PER_MESSAGE_BYTE)
         return max(self.max_message_bytes, min(wanted, MAX_DECOMPRESSED_BYTES))
 
@@ -128,7 +151,7 @@ class LogConfig:
 
     @property
     def tierable(self) -> bool:
-        """Whether the log is uploaded if the Cluster has a bucket, unless its topic is internal (design 7.2)."""
+        """Whether the topic's settings allow uploads. Uploads also need a bucket, and a topic that is not internal."""
         return self.remote_storage_enable is not False
 
     @property
@@ -147,14 +170,15 @@ class LogConfig:
 
         Raises ValueError for values that the topic configuration's validators would have rejected.
         """
-        given: dict[str, Any] = {}
+        parsed: dict[str, Any] = {}
         for key, text in values.items():
             name = key.replace(".", "_")
-            if name in _FROM_TEXT:
-                given[name] = _FROM_TEXT[name](text)
+            if name in _PARSER_BY_FIELD:
+                parsed[name] = _PARSER_BY_FIELD[name](text)
         if "internal.segment.bytes" in values:
-            given["segment_bytes"] = int(values["internal.segment.bytes"])
-        return cls(**given)
+            # Tests use this setting to get segments below the minimum of `segment.bytes`.
+            parsed["segment_bytes"] = int(values["internal.segment.bytes"])
+        return cls(**parsed)
 
 
 def _is_true(text: str) -> bool:
@@ -165,7 +189,8 @@ def _parse_set(text: str) -> frozenset[str]:
     return frozenset(part.strip() for part in text.split(",") if part.strip())
 
 
-_BY_TYPE: dict[str, Callable[[str], Any]] = {
+# The keys are the annotations of the fields of `LogConfig`, which are strings because of the `__future__` import.
+_PARSER_BY_TYPE: dict[str, Callable[[str], Any]] = {
     "int": int,
     "float": float,
     "str": str,
@@ -174,4 +199,6 @@ _BY_TYPE: dict[str, Callable[[str], Any]] = {
     "frozenset[str]": _parse_set,
 }
 # The field's type selects the parser, so supporting another setting only requires adding a field.
-_FROM_TEXT = {setting.name: _BY_TYPE[str(setting.type)] for setting in fields(LogConfig) if setting.init}
+_PARSER_BY_FIELD = {
+    setting.name: _PARSER_BY_TYPE[str(setting.type)] for setting in fields(LogConfig) if setting.init
+}

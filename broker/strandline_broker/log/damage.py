@@ -1,11 +1,24 @@
 """Finds the damaged ranges of a segment file, and the intact batches around them.
 
-A batch's checksum does not cover its base offset, length, leader epoch and magic byte. These fields are checked against
-the neighbouring batches and the log's leader epochs. After a damaged batch, the scan searches for the next intact one, so
-one flipped bit affects one batch and not the rest of the segment.
+A disk can corrupt stored bytes. A broker that knows exactly which batches are affected can repair just those from another
+replica, and keep everything else. `scan_segment` therefore does not stop at a bad batch, but searches for the next intact
+one. For example, if the second of three batches has a wrong checksum, it yields the first batch, a `DamagedRange` with
+the bytes and offsets of the second one, and the third batch.
 
-For example, if the second of three batches has a wrong checksum, `scan_segment` yields the first batch, a `DamagedRange`
-with the bytes and offsets of the second one, and the third batch.
+A batch's checksum does not cover the first fields of its header, so each of them needs another check:
+
+| field | how damage shows |
+|---|---|
+| base offset | the batch does not begin where the previous one ends |
+| length | the checksum is computed over the wrong bytes |
+| leader epoch | it differs from the epoch that the log has recorded for this offset |
+| magic byte | it is not 2 |
+
+The base offset is the hard case, because compaction leaves legitimate *gaps* between the offsets of two batches. The scan
+accepts a gap if the log may have one there, or if the following batch confirms the offset.
+
+`flipped_batch` answers a second question, for recovery: whether a bad batch at the end of a log was damaged after it was
+written, or was only partly written before a crash.
 """
 
 from __future__ import annotations
@@ -35,9 +48,13 @@ if TYPE_CHECKING:
 
 MAX_BATCH_BYTES: Final = 256 << 20
 """The largest batch that any setting allows. A damaged length field is not followed beyond this size."""
+#: How much of the file the search for the next header reads at a time.
 _SEARCH_BYTES: Final = 1 << 20
 _HEADER_START: Final = re.compile(rb"(?=\x00.{15}\x02)", re.DOTALL)
-"""Matches where a header may begin: the highest byte of its base offset is 0, and its magic byte is 2."""
+"""Matches where a header may begin: the highest byte of its base offset is 0, and its magic byte is 2.
+
+The pattern is a lookahead and consumes nothing, so a false match cannot hide a real header that overlaps it.
+"""
 
 
 class DamagedRange(NamedTuple):
@@ -60,9 +77,12 @@ class Expected:
     """What the log knows about a segment's batches without reading them."""
 
     end_offset: int
-    """No batch reaches this offset."""
+    """The offset at which the segment ends. All its records lie below this offset."""
     allows_gap: Callable[[int, BatchHeader], bool]
-    """Whether the offsets from the given one up to the batch may be missing, for example because of compaction."""
+    """Takes the offset at which a batch should begin, and the header of a batch that begins later.
+
+    Returns whether the offsets in between may be missing, for example because of compaction.
+    """
     epoch_of: Callable[[int], int] = lambda _: -1
     """Returns the leader epoch of an offset, or -1 if it is unknown."""
 
@@ -76,7 +96,7 @@ def scan_segment(
     """
     end_offset, epoch_of = expected.end_offset, expected.epoch_of
     while position < end:
-        # After damage, the search for an intact batch begins at the damaged batch, or here if that is later.
+        # The search for an intact batch normally begins at the damaged batch. One case below moves it further.
         search_from = 0
         try:
             for batch in iter_verified(file, position, end):
@@ -88,7 +108,8 @@ def scan_segment(
                         reason = f"offset {base_offset} where {next_offset} was expected"
                         raise CorruptBatch(file.path, position, reason)
                     if _overlaps_next(file, position, end, header, next_offset):
-                        search_from = position + header.size  # either batch may have the wrong offset
+                        # Either of the two batches may have the wrong offset, so the damaged range includes both.
+                        search_from = position + header.size
                         raise CorruptBatch(
                             file.path, position, f"offset {base_offset} overlaps the next batch"
                         )
@@ -121,7 +142,7 @@ def _follows_valid_gap(
         return False
     if expected.allows_gap(next_offset, header):
         return True
-    return _is_confirmed(file, position, end, header, expected.end_offset)
+    return _is_offset_confirmed(file, position, end, header, expected.end_offset)
 
 
 def _header_at(file: ReadableFile, position: int, end: int) -> BatchHeader | None:
@@ -132,11 +153,14 @@ def _header_at(file: ReadableFile, position: int, end: int) -> BatchHeader | Non
     return read_header(data) if len(data) == HEADER_SIZE else None
 
 
-def _is_confirmed(file: ReadableFile, position: int, end: int, header: BatchHeader, end_offset: int) -> bool:
-    """Return whether what follows a batch confirms its offset, so that the gap before it is real.
+def _is_offset_confirmed(
+    file: ReadableFile, position: int, end: int, header: BatchHeader, end_offset: int
+) -> bool:
+    """Return whether what follows a batch confirms its base offset, so that the gap before the batch is real.
 
-    Earlier versions copied compacted logs without recording that they have gaps. In a log without gaps, a batch whose
-    offset is too high overlaps the next one.
+    A log can have gaps that it does not know of, because earlier versions copied compacted logs without recording that.
+    Such a gap can be told from damage. If damage had raised the base offset in a log without gaps, the batch would
+    overlap the next one, or would not end where the segment ends.
     """
     next_header = _header_at(file, position + header.size, end)
     if next_header is None:
@@ -150,7 +174,11 @@ def _is_confirmed(file: ReadableFile, position: int, end: int, header: BatchHead
 def _overlaps_next(
     file: ReadableFile, position: int, end: int, header: BatchHeader, lowest_offset: int
 ) -> bool:
-    """Return whether the next batch begins below the end of this one, but would fit if this one began lower."""
+    """Return whether a batch that follows a gap overlaps the next batch, in a way that a raised base offset explains.
+
+    `lowest_offset` is where the batch would begin without the gap. If the two batches would overlap even then, the fault
+    lies with the next batch alone, and the result is False.
+    """
     next_header = _header_at(file, position + header.size, end)
     if next_header is None:
         return False
@@ -162,8 +190,12 @@ def _overlaps_next(
 def _next_intact(
     file: ReadableFile, damaged: int, end: int, first_offset: int, expected: Expected
 ) -> tuple[int, int]:
-    """Return the position and base offset of the first intact batch after `damaged`, or the ends of the segment."""
-    for position in _candidates(file, damaged, end):
+    """Return the position and base offset of the first intact batch after the damaged one at the position `damaged`.
+
+    `first_offset` is the first offset that the damage affects. If no intact batch follows, the result is `end` and the
+    segment's end offset, so the damage extends over the rest of the segment.
+    """
+    for position in _possible_batch_positions(file, damaged, end):
         header = _header_at(file, position, end)
         if header is None:
             continue
@@ -182,7 +214,7 @@ def _next_intact(
     return end, expected.end_offset
 
 
-def _candidates(file: ReadableFile, damaged: int, end: int) -> Iterator[int]:
+def _possible_batch_positions(file: ReadableFile, damaged: int, end: int) -> Iterator[int]:
     """Yield the positions after the batch at `damaged` at which another batch may begin.
 
     The position that the damaged batch's length gives comes first. A search for headers is less reliable, because a
@@ -202,8 +234,12 @@ def _candidates(file: ReadableFile, damaged: int, end: int) -> Iterator[int]:
 def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int) -> BatchHeader | None:
     """Return the true header of a batch that differs from a valid one in exactly one bit, or None for other damage.
 
-    A crash tears a write into whole sectors, so such a batch was written completely. The result only classifies the
-    damage. A checksum of 32 bits is too weak to correct the records of a large batch.
+    A crash during a write loses whole sectors, and never just one bit. A batch with one wrong bit was therefore written
+    completely and may have been acknowledged, so recovery must not truncate it. `next_offset` is the offset at which the
+    batch should begin.
+
+    The result only classifies the damage, and the batch still needs a repair. A checksum of 32 bits is too weak to
+    correct the records of a large batch reliably.
     """
     header = _header_at(file, position, end)
     if header is None:
@@ -215,7 +251,7 @@ def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int)
     if header.magic != MAGIC or header.base_offset < next_offset:
         return None  # the checksum fails too, so more than one bit is wrong
 
-    # A flipped bit in the length makes the checksum cover the wrong bytes.
+    # A flipped bit in the length makes the checksum cover the wrong bytes, so try each length that is one bit away.
     unsigned_length = header.length % (1 << 32)
     for bit in range(32):
         length = unsigned_length ^ (1 << bit)

@@ -1,8 +1,12 @@
-"""Checks leader epochs that come from a file without a checksum against the batches (design section 6.7).
+"""Decides whether a `leader-epoch-checkpoint` without a checksum can be trusted, by comparing it with the batches.
 
-A verification takes a batch whose epoch differs from the log's epochs for damaged. One flipped bit in the
-`leader-epoch-checkpoint` of an earlier version would thus make a whole epoch unreadable. Neither side has a checksum, so
-the majority decides: one flipped bit changes the epoch of only one batch.
+A log stores each leader epoch twice: in the header of every batch, and in that file, which has the offset at which each
+epoch begins. When the broker verifies a segment, it treats a batch as damaged if the two disagree. That is right if the
+file has a checksum. But earlier versions wrote the file without one, and one flipped bit in it would make all batches of
+an epoch look damaged and become unreadable.
+
+The epoch in a batch header has no checksum either, so the majority decides. One flipped bit in a segment changes the
+epoch of only one batch. If two or more batches disagree with the file, the file is wrong. See design section 6.7.
 """
 
 from __future__ import annotations
@@ -21,23 +25,25 @@ if TYPE_CHECKING:
 
 
 def is_contradicted(epochs: LeaderEpochs, segments: Sequence[Segment], start_offset: int) -> bool:
-    """Return whether the batches from `start_offset` on prove the epochs wrong. Raises DiskError.
+    """Return whether at least two batches from `start_offset` on disagree with `epochs`. Raises DiskError.
 
-    If the epochs are correct, only the first and the last batch of each epoch are read.
+    A wrong entry in the file shows at the start or the end of an epoch, so only the batches there are read at first. All
+    headers are read only if one of those batches disagrees.
     """
 
-    def differs(header: BatchHeader) -> bool:
+    def disagrees_with_file(header: BatchHeader) -> bool:
         if header.base_offset < start_offset:
             return False
+        # A batch with the epoch -1 has no epoch, so it cannot disagree.
         return header.leader_epoch not in (-1, epochs.epoch_of(header.base_offset))
 
     edges = _epoch_edges(epochs, start_offset, segments[-1].next_offset)
-    if not any(differs(header) for header in _headers_at(segments, edges)):
+    if not any(disagrees_with_file(header) for header in _headers_at(segments, edges)):
         return False
     # One differing batch may itself be damaged. A second one outvotes the file.
     differing_count = 0
     for header in _all_headers(segments):
-        if differs(header):
+        if disagrees_with_file(header):
             differing_count += 1
             if differing_count > 1:
                 return True
@@ -45,7 +51,7 @@ def is_contradicted(epochs: LeaderEpochs, segments: Sequence[Segment], start_off
 
 
 def _epoch_edges(epochs: LeaderEpochs, start_offset: int, end_offset: int) -> list[int]:
-    """Return the offsets on both sides of each epoch's start and of the log's ends, from `start_offset` on."""
+    """Return the offsets at which a wrong entry would show: the first and the last offset of each epoch and of the log."""
     boundaries = [start_offset, end_offset]
     boundaries += [epoch_start for _, epoch_start in epochs.entries]
     edges: set[int] = set()
@@ -55,6 +61,7 @@ def _epoch_edges(epochs: LeaderEpochs, start_offset: int, end_offset: int) -> li
 
 
 def _headers_at(segments: Sequence[Segment], offsets: Sequence[int]) -> Iterator[BatchHeader]:
+    """Yield the header of the batch at each of `offsets`. Offsets outside the log and unreadable batches are skipped."""
     for segment in segments:
         for offset in offsets:
             if segment.base_offset <= offset < segment.next_offset:
@@ -63,6 +70,7 @@ def _headers_at(segments: Sequence[Segment], offsets: Sequence[int]) -> Iterator
 
 
 def _all_headers(segments: Sequence[Segment]) -> Iterator[BatchHeader]:
+    """Yield the headers of all batches. If a segment cannot be read to its end, continue with the next one."""
     for segment in segments:
         with suppress(CorruptBatch):
             yield from (header for _, header in segment.intact_headers())

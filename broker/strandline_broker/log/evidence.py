@@ -1,11 +1,23 @@
-"""Decides where a log starts and which of its records are held, from the evidence in its directory (design section 6.7).
+"""Decides where a log starts when it is opened, even if some of the files that record this are lost or damaged.
 
-A log opens in three stages. `read_evidence` reads the small files and the segments' names, `decide` is a pure function of
-them, and `recovery.py` and `Boundaries` apply the decision.
+The decision covers three values, which `boundaries.py` explains with a diagram:
 
-A start offset that is too high deletes records on every replica, and a forgotten hold may delete their last copy. In doubt,
-a start offset therefore errs low and a hold errs wide. Deleted records may then reappear until the leader or the manifest
-raises the offset again, but no record is lost.
+- The *local start* is the first offset on this broker's disk. Its file is `log-start-offset`.
+- The *tier start* exists only for a log that is uploaded to a bucket, and is the first offset in either place. Its file
+  is `tier-log-start`.
+- The *holds* are offset ranges that must stay on the disk, because the bucket's copy is unusable. Their file is
+  `tier-holds`.
+
+Any of these files can be missing or damaged. It can also be *unchecked*, which means that an earlier version wrote it
+without a checksum. Other files then serve as *evidence*: the names of the segments, the leader epochs, and the checkpoint
+in which the broker periodically stores the start offsets of all its logs.
+
+A log opens in three stages. `read_evidence` reads the files, `decide` is a pure function of what was read, and
+`recovery.py` and `Boundaries` apply the decision.
+
+A start offset that is too high deletes records on every replica, and a forgotten hold may delete their last copy. In
+doubt, `decide` therefore chooses the lower start offset and the wider hold. Deleted records may then reappear until the
+leader or the bucket's manifest raises the offset again, but no record is lost. See design section 6.7.
 """
 
 from __future__ import annotations
@@ -49,14 +61,20 @@ class LastRun(NamedTuple):
     clean: bool
     """Whether the log was closed cleanly. Otherwise the two checkpointed offsets may lag."""
     recovery_point: int
+    """The offset below which the log was synced, according to the broker's checkpoint."""
     checkpointed_start: int
+    """The local start according to the broker's checkpoint."""
     in_memory: Bounds | None = None
     """The boundaries that this process has used, if it is reopening a failed log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """Everything that is read before a log's segments are opened."""
+    """Everything that is read before a log's segments are opened.
+
+    Each `Reading` stands for one small file. It has the file's state, and its value unless the file is missing or
+    damaged.
+    """
 
     last_run: LastRun
     segment_bases: tuple[int, ...]
@@ -71,7 +89,11 @@ class Evidence:
 
     @property
     def first_epoch_start(self) -> int | None:
-        """Where the stored leader epochs begin. They are truncated to the log start soon after it moves."""
+        """The offset at which the stored leader epochs begin, or None if there are none.
+
+        A log drops the epochs below its start soon after the start has moved, so this is a second record of the log
+        start.
+        """
         return self.epochs.value[0][1] if self.epochs.value else None
 
 
@@ -119,7 +141,9 @@ def decide(evidence: Evidence) -> Decision:
     local_start = max(local_start, tier_start or 0)
 
     first_base = evidence.segment_bases[0] if evidence.segment_bases else local_start
-    # A log that starts at 0 has no `log-start-offset`.
+    # Without a usable `log-start-offset`, the log normally starts at its first segment. But a log that starts at 0 never
+    # had that file. If such a log has synced records and its first segment begins later, then segments were lost. Its
+    # start must stay at 0, so that the loss counts as damage and not as a deletion.
     has_synced_records = evidence.last_run.recovery_point > 0
     starts_at_zero = local_start == 0 and has_synced_records and not evidence.local_start.exists
     if recorded_start is None and not starts_at_zero:
@@ -148,17 +172,24 @@ def _recorded_local_start(evidence: Evidence) -> int | None:
         return offset
     if evidence.last_run.clean:
         return None  # a clean shutdown would have checkpointed this offset
-    # After a crash the checkpoint may lag, so the file is believed unless one flipped bit explains the difference.
+    # After a crash the checkpoint may lag, so a higher offset in the file is plausible. Believe the file, unless it looks
+    # like the checkpointed offset with one flipped bit.
     return None if _differ_in_one_bit(offset, checkpointed) else offset
 
 
 def _local_start(evidence: Evidence, recorded_start: int | None) -> int:
-    """Choose between the log's own file and the broker's shared checkpoint, which is written later."""
+    """Choose between `recorded_start`, which is from the log's own file, and the start in the broker's checkpoint.
+
+    The higher one normally wins, because a start offset only increases unless the log is reset. When a failed log is
+    reopened, the start that this process was using takes the place of the checkpoint.
+    """
     last_run = evidence.last_run
     if last_run.in_memory is not None:
         return max(recorded_start or 0, last_run.in_memory.local_start)
     if recorded_start is not None and not last_run.clean and recorded_start in evidence.segment_bases:
-        return recorded_start  # the log may have been reset to a lower offset since the checkpoint
+        # After a crash, the checkpoint may be older than a reset of the log to a lower offset. A segment that begins
+        # exactly at the recorded start is what such a reset leaves, so the log's own file wins.
+        return recorded_start
     return max(recorded_start or 0, last_run.checkpointed_start)
 
 
@@ -173,7 +204,9 @@ def _tier_start(evidence: Evidence, local_start: int) -> int | None:
         return max(offset or 0, in_memory.tier_start)
     if offset is not None:
         return offset
-    # The first leader epoch cannot replace the offset, because the epochs may have been rebuilt from the local batches.
+    # `tier-log-start` is missing or damaged. If any file shows that the log is tiered, assume the lowest start, 0. The
+    # start of the first leader epoch would be no safe substitute, because the epochs may have been rebuilt from the local
+    # batches, and would then omit the records that are only in the bucket.
     has_uploaded = evidence.times.value is not None and evidence.times.value.uploaded_end > 0
     is_tiered = evidence.tier_start.exists or evidence.holds.exists or has_uploaded
     return 0 if is_tiered else None
@@ -191,10 +224,12 @@ def _holds(evidence: Evidence, local_start: int) -> Holds:
 
 
 def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
-    """Return whether the log has kept the epochs of records below `offset`, as only a tiered log does.
+    """Return whether the stored leader epochs begin below `offset`, as a sign that the bucket has earlier records.
 
-    A crash leaves such epochs in an untiered log too. They then count only in the log of a version without checksums, which
-    may have no other evidence of tiering.
+    A tiered log keeps the epochs of records that are only in the bucket, whereas an untiered log drops the epochs of
+    deleted records. The sign is weak after a crash, because an untiered log may not have stored that change yet. It is
+    then used only if a version without checksums wrote the epochs, because such a log may have no other evidence of
+    tiering.
     """
     if not evidence.last_run.clean and evidence.epochs.state is not FileState.UNCHECKED:
         return False
@@ -202,6 +237,7 @@ def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
 
 
 def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
+    """Return a message for each file that is lost, or whose content the decision has overruled."""
     tier_start = bounds.tier_start or 0
     warnings = _start_warnings(
         LOCAL_START, evidence.local_start, bounds.local_start, must_exist=bounds.local_start > tier_start
@@ -219,7 +255,10 @@ def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
 def _start_warnings(
     file: SmallFile[int], reading: Reading[int], offset: int, *, must_exist: bool
 ) -> list[str]:
-    """Return a warning if the file of a start offset is lost, or has a higher offset than the decided one."""
+    """Return a warning if the file of a start offset is lost, or has a higher offset than the decided `offset`.
+
+    A log does not always need the file, so a missing file counts as lost only if `must_exist` is set.
+    """
     if reading.value is None:
         is_lost = reading.exists or must_exist
         return [file.describe_loss(reading)] if is_lost else []
@@ -229,5 +268,5 @@ def _start_warnings(
 
 
 def _differ_in_one_bit(first: int, second: int) -> bool:
-    """Return whether the decimal texts of two numbers differ in exactly one bit."""
+    """Return whether two numbers differ in exactly one bit of their decimal text, which is how the files store them."""
     return (int.from_bytes(b"%d" % first) ^ int.from_bytes(b"%d" % second)).bit_count() == 1
