@@ -1,4 +1,21 @@
-"""The kinds of a cluster store, and the fields that all their objects share."""
+"""The kinds of objects in which a cluster keeps its state, and the fields that all of these objects share.
+
+All state of a cluster lives in the *cluster store*. On Kubernetes that is the API server, and under `strandline dev` it is
+a SQLite file. Both hold Kubernetes-shaped JSON objects, so the operator, the brokers and the command line use the same code
+for both.
+
+Users *declare* some kinds in manifests, such as Cluster and Topic. Other kinds are working records of the operator and the
+brokers, such as PartitionSet and Lease. `KINDS` lists both.
+
+The store reads and writes plain dictionaries (`Object`). The other modules of this package parse them into frozen classes
+with a `from_object` method. Those methods do not check each field. They let Python's own exceptions escape, so a caller
+that must survive a bad object catches the tuple `MALFORMED`:
+
+    try:
+        topic = Topic.from_object(obj)
+    except MALFORMED:
+        ...
+"""
 
 from __future__ import annotations
 
@@ -21,10 +38,13 @@ ACCESS_RULES: Final = "AccessRules"
 USER: Final = "User"
 SECRET: Final = "Secret"  # noqa: S105 - the name of a kind
 NAMESPACE: Final = "Namespace"
+# These two labels name the Cluster and the topic to which an object belongs.
 LABEL_CLUSTER: Final = f"{GROUP}/cluster"
 LABEL_TOPIC: Final = f"{GROUP}/topic"
+# A broker sets this label to `CREATED_BY_KAFKA_ADMIN` on a Topic that it creates for a Kafka client.
 LABEL_CREATED_BY: Final = f"{GROUP}/created-by"
 CREATED_BY_KAFKA_ADMIN: Final = "kafka-admin"
+# Each AccessRules object names the one source that may write it. This source stands for the quotas that Kafka clients set.
 CLIENT_QUOTAS_MANAGER: Final = f"Quotas/{CREATED_BY_KAFKA_ADMIN}"
 
 # The exceptions that `from_object` raises for a malformed object.
@@ -36,11 +56,18 @@ class KindInfo:
     """How the API server treats one kind."""
 
     api_version: str
+    # The name of the kind in the API server's URLs, such as `topics`.
     plural: str
     generation: bool
-    """Whether the server counts changes outside metadata and status. It does for custom resources, but not for Leases."""
+    """Whether `metadata.generation` rises with each change outside the metadata and the status.
+
+    The API server maintains that counter for custom resources, but not for Leases.
+    """
     status: bool
-    """Whether the kind has a status subresource. Ordinary writes then ignore the status, and status writes the rest."""
+    """Whether the kind has a status subresource.
+
+    If it has, an ordinary write cannot change the status, and a write to the subresource cannot change anything else.
+    """
     declared: bool = False
     """Users write this kind in manifests. The other kinds are the operator's and the brokers' records."""
     reconciler: str = ""
@@ -100,9 +127,10 @@ class ObjectMeta:
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """An object of a kind that has no class of its own. `spec.clusterRef.name` names its Cluster."""
+    """A generic view of an object whose kind has no class of its own. The spec and the status stay plain JSON."""
 
     meta: ObjectMeta
+    # The name of the Cluster to which the object belongs, from `spec.clusterRef.name`.
     cluster: str
     spec: dict[str, Any]
     status: dict[str, Any]
@@ -122,7 +150,11 @@ class Resource:
 
 
 class Namespace(NamedTuple):
-    """The name and labels of a Namespace. It belongs to no Cluster, so only a view with an empty name holds it."""
+    """The name and labels of a Namespace, which a Cluster needs if it selects its tenants by label.
+
+    The operator and the brokers keep parsed objects in *views*, each of which holds the objects of one Cluster. A Namespace
+    belongs to no Cluster, so its `cluster` is empty, and only a view with an empty cluster name holds it.
+    """
 
     name: str
     labels: dict[str, str]
@@ -146,9 +178,11 @@ def new_object(
     uid: str = "",
     resource_version: str = "",
 ) -> Object:
-    """Return an object of `kind` for `ClusterStore.create`, or, given a UID and version, in its stored form.
+    """Build the JSON form of an object of `kind`.
 
-    Empty fields are omitted, because GitOps tools would report them as differences.
+    Without `uid`, the result is a new object for `ClusterStore.create`. With `uid` and `resource_version`, the result
+    describes an object that is already stored. Empty metadata fields are omitted, because GitOps tools would report them as
+    differences.
     """
     metadata: dict[str, Any] = {"name": name}
     if labels:
@@ -182,10 +216,10 @@ class DeclaredObject:
 
     @property
     def uid(self) -> str:
-        """UID of the object."""
+        """The id that the store assigned. An object that is deleted and created again gets another UID."""
         return self.meta.uid
 
     @property
     def resource_version(self) -> str:
-        """Version of the object."""
+        """The version that the store assigned. It changes with every write of the object."""
         return self.meta.resource_version

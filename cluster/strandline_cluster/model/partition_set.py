@@ -1,6 +1,20 @@
-"""The operator's record of one slice of a topic's partitions.
+"""The PartitionSet, which stores the replicas, the leader and the in-sync replicas (ISR) of a topic's partitions.
 
-Each partition's leader writes its ISR. `transitions` computes the changes, and `patches` turns them into writes.
+A Topic says what a user wants. PartitionSets record what exists, and brokers follow them to learn which partitions they
+lead and replicate. The operator writes them, except that each partition's leader also updates that partition's ISR.
+
+The API server's cost for a write grows with the size of the object, so a topic is stored in *slices* of at most
+`SLICE_SIZE` partitions. Each slice is one PartitionSet. A topic with 250 partitions has three:
+
+    slice 0: partitions 0 to 99       slice 1: partitions 100 to 199       slice 2: partitions 200 to 249
+
+Every slice repeats the topic's id, name and config. If the slices disagree, slice 0 is authoritative.
+
+Several processes write to the same slice, so each write tests a counter that the write also increases. Each partition has
+its own counter (`partition_epoch`), and the fields outside the partitions share one (`topic_epoch`). Writers of different
+partitions therefore do not conflict.
+
+This module only parses and serializes. `transitions` computes the changes, and `patches` turns them into writes.
 """
 
 from __future__ import annotations
@@ -28,17 +42,25 @@ from strandline_cluster.model.objects import (
 # Measured: patching a PartitionSet of 100 partitions costs an API server 14 to 30 ms, one of 1,000 over 100 ms.
 SLICE_SIZE: Final = 100
 NO_LEADER: Final = -1
+# Stores `PartitionSet.pending_retention`.
 ANNOTATION_PENDING_RETENTION: Final = f"{GROUP}/pending-retention"
-# An annotation, because earlier CRDs and brokers drop the fields of a spec that they do not know.
+# Stores `PartitionSet.default_factor`. The value is not a field of the spec, because earlier CRDs and brokers drop the spec
+# fields that they do not know.
 ANNOTATION_DEFAULT_REPLICAS: Final = f"{GROUP}/default-replicas"
 _BUILT_IN_SUFFIX: Final = ",built-in"
-# Copied from the Topic when its deletion starts, because the Topic is gone during the grace period.
+# How long a deleted topic's records are kept, so that the deletion can be undone. The value is copied from the Topic when
+# the deletion starts, because the Topic is gone during that period.
 ANNOTATION_GRACE_PERIOD: Final = f"{GROUP}/deletion-grace-period"
 DEFAULT_GRACE_PERIOD_MS: Final = 86_400_000
 
 
 class ReplicaRef(NamedTuple):
-    """A broker and the log generation that it must have for its ISR or ELR entry to be valid (design section 3.2)."""
+    """An entry in the list of in-sync replicas or of eligible leader replicas.
+
+    A broker's *log generation* changes whenever its volume may have lost acknowledged records, for example because the
+    volume was wiped. The entry is valid only while the broker still has `generation`. A broker that returns with an empty
+    volume can therefore not be elected on the strength of its old entry (design section 3.2).
+    """
 
     broker_id: int
     generation: int
@@ -53,25 +75,32 @@ class PartitionState:
     # The in-sync replicas.
     isr: tuple[ReplicaRef, ...]
     leader: int = NO_LEADER
+    # Rises whenever the leader changes, including when the same broker leads with a new process.
     leader_epoch: int = 0
-    # The broker process that was given `leader_epoch`. A restarted leader sees a mismatch and waits.
+    # The id of the broker process that was given `leader_epoch`. A restarted leader has another id, so it sees that the
+    # epoch is not its own and waits for a new one.
     leader_incarnation: str = ""
+    # Rises with every change of this state. A write tests it, so a write that was decided from an older state fails.
     partition_epoch: int = 0
     # The brokers in `replicas` that a running reassignment adds, and those that it removes.
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
-    # The eligible leader replicas (KIP-966).
+    # The eligible leader replicas (ELR, KIP-966): the brokers that left the ISR while it was below `min.insync.replicas`.
+    # The high watermark does not advance in that state, so they have every committed record and may still be elected.
     elr: tuple[ReplicaRef, ...] = ()
-    # A requested reassignment that has not started, because the controller limits how many run at once.
+    # The replicas of a requested reassignment that has not started, because the controller limits how many run at once.
+    # Empty if no reassignment is waiting.
     target: tuple[int, ...] = ()
-    # An election may have lost records that the bucket has, or the partition was restored from the bucket. This stays set
-    # until a leader confirms that its log agrees with the bucket (design section 3.3).
+    # Whether the leader must align its log with the tiered storage bucket before it serves requests. The flag is set after
+    # a restore, and after an election that may have lost records that the bucket has. The leader clears it (design section
+    # 3.3).
     recovering: bool = False
     # The replica list from before a reassignment, to which a cancellation returns. It is empty if that list equals
     # `replicas` without `adding`.
     previous: tuple[int, ...] = ()
-    # The Topic's `spec.replicas` at the time when a Kafka client gave this partition another number of replicas, or 0.
-    # The partition keeps the client's number until `spec.replicas` changes.
+    # Nonzero if a Kafka client reassigned this partition to another number of replicas than the Topic declares. The value
+    # is the Topic's `spec.replicas` at that time, and the partition keeps the client's number until `spec.replicas`
+    # changes. For example, a partition with 5 replicas and the value 3 keeps all 5 while the Topic declares 3.
     overrides_factor: int = 0
 
     @property
@@ -81,7 +110,11 @@ class PartitionState:
 
     @classmethod
     def from_object(cls, obj: dict[str, Any], *, is_temporary: bool = False) -> PartitionState:
-        """Read one element of `spec.partitions`. A temporary state stays out of all caches. Raises `MALFORMED`."""
+        """Read one element of `spec.partitions`. Raises `MALFORMED`.
+
+        Equal ISR and ELR tuples are normally shared through a cache. A caller that will soon drop the state passes
+        `is_temporary`, so that the cache neither keeps its tuples nor evicts others for them.
+        """
         refs = _new_refs if is_temporary else _shared_refs
         return cls(
             replicas=tuple(obj["replicas"]),
@@ -150,7 +183,8 @@ def _new_refs(entries: tuple[tuple[int, int], ...]) -> tuple[ReplicaRef, ...]:
     return tuple(map(ReplicaRef._make, entries))
 
 
-# One shared instance for equal lists leaves the garbage collector one object to scan per partition.
+# Many partitions have equal ISRs. If they share one tuple, the garbage collector has only the `PartitionState` itself to
+# scan for each partition.
 _shared_refs = lru_cache(maxsize=4_096)(_new_refs)
 
 
@@ -159,10 +193,12 @@ def _ref_object(ref: ReplicaRef) -> dict[str, int]:
 
 
 class TopicOwner(NamedTuple):
-    """The tenant that owns a topic, the name of that tenant's Topic object if any, and the tenants with read access."""
+    """The tenant that owns a topic. A tenant is a namespace that may declare Topics for a Cluster in another namespace."""
 
     namespace: str
+    # The name of the tenant's Topic object, or empty if the tenant has none for this topic.
     topic: str = ""
+    # The other tenants that may read the topic.
     shared_with: tuple[str, ...] = ()
 
     @classmethod
@@ -177,13 +213,16 @@ class TopicOwner(NamedTuple):
 
 
 class DefaultFactor(NamedTuple):
-    """The replication factor of a topic whose creator named none. It is a target, so the topic may have fewer replicas.
+    """The replication factor of a topic that was created without an explicit one.
 
-    `is_built_in` means that `default_replication_factor` was unset. Such a factor must not make any request fail, so it
-    follows a scale-down and counts as one replica toward `broker.max.partitions`.
+    An explicit factor is a requirement, but a default factor is only a *target*. The topic may have fewer replicas while
+    the cluster has too few brokers.
     """
 
     replicas: int
+    # Whether the factor is Strandline's own default, because `default_replication_factor` was unset. The user never chose
+    # such a factor, so it must not make a request fail. It therefore falls when the cluster is scaled down, and each
+    # partition counts as only one replica toward `broker.max.partitions`.
     is_built_in: bool
 
     @property
@@ -192,7 +231,7 @@ class DefaultFactor(NamedTuple):
         return 1 if self.is_built_in else self.replicas
 
     def capped(self, brokers: int) -> DefaultFactor:
-        """Return the factor for a cluster with this number of brokers."""
+        """Return this factor, lowered to the number of brokers if there are fewer, but never below 1."""
         return self._replace(replicas=max(1, min(self.replicas, brokers)))
 
     @classmethod
@@ -210,11 +249,10 @@ class DefaultFactor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PartitionSet:
-    """A slice of at most `SLICE_SIZE` partitions. Element i is partition `slice_index * SLICE_SIZE + i`.
+    """One slice of a topic. Element i of `partitions` is partition `slice_index * SLICE_SIZE + i`.
 
-    `topic_epoch` guards the config, `deleting` and the number of partitions. Slice 0 is authoritative for the topic.
-    Decisions about a partition still read `min.insync.replicas` from the partition's own slice, so that the setting and the
-    ISR come from the same object version.
+    Slice 0 is authoritative for the topic's config. A decision about a partition nevertheless reads `min.insync.replicas`
+    from the partition's own slice, so that the setting and the ISR come from the same version of one object.
     """
 
     name: str
@@ -224,29 +262,38 @@ class PartitionSet:
     topic_id: UUID
     topic_name: str
     slice_index: int
+    # The topic's effective Kafka settings.
     config: dict[str, str]
+    # Whether the topic was deleted. Clients no longer see it, but its records are kept until its grace period ends.
     deleting: bool
+    # Rises with every change of `config`, `deleting` or the number of partitions. A write of these fields tests it.
     topic_epoch: int
-    # A tuple, except in a broker's view of a slice that does not list that broker (`cluster.lazy_partitions`).
+    # Normally a tuple. A broker rarely needs the partitions of a slice in which it has no replica, so it stores a sequence
+    # that parses them on demand (`cluster.lazy_partitions`).
     partitions: Sequence[PartitionState]
     # When `deleting` was set and the grace period began (RFC 3339), or None.
     deleting_since: str | None = None
     creation_timestamp: str = ""
-    # Only the operator writes the owner, with a test of its previous value. `topic_epoch` does not guard it.
+    # None if no tenant owns the topic. Only the operator writes the owner, and its write tests the previous owner instead
+    # of `topic_epoch`.
     owner: TopicOwner | None = None
-    # The annotation with the topic's `retention_grace.PendingChange`. Only the operator writes it, on the first slice.
+    # A shorter retention that is not applied yet, because the user first gets time to take it back. The text encodes a
+    # `retention_grace.PendingChange`, or is empty. Only the operator writes it, and only on the first slice.
     pending_retention: str = ""
     # Whether the stored object has `metadata.annotations`. A JSON patch can add an annotation only if that map exists.
     has_annotations: bool = field(default=False, compare=False)
     # The target number of replicas, if the topic was created with the default. The operator writes it with the slice.
     default_factor: DefaultFactor | None = None
+    # The cached result of `groups`. Empty until its first use.
     _groups: tuple[tuple[PartitionState, int], ...] = field(default=(), init=False, compare=False, repr=False)
 
     @property
     def groups(self) -> tuple[tuple[PartitionState, int], ...]:
-        """Partitions grouped by state, ignoring epochs, as (representative, count) pairs.
+        """The distinct states of the partitions, each with the number of partitions that have that state.
 
-        A cluster has thousands of partitions but few distinct states, so scans that do not need epochs use these groups.
+        A cluster has thousands of partitions but few distinct states, so a check such as "is every leader alive?" is much
+        faster on these groups. The comparison ignores the epochs and `previous`. Each group is represented by its first
+        partition, so callers must not rely on those fields.
         """
         if not self._groups:
             counts: dict[object, int] = {}
@@ -276,7 +323,7 @@ class PartitionSet:
 
     @property
     def target_annotation(self) -> dict[str, str]:
-        """The annotation that stores `default_factor`, or nothing if the topic has no target."""
+        """The annotation that stores `default_factor`, or an empty mapping if the topic has no default factor."""
         if self.default_factor is None:
             return {}
         return {ANNOTATION_DEFAULT_REPLICAS: self.default_factor.to_annotation()}
@@ -296,7 +343,10 @@ class PartitionSet:
 
     @property
     def tierable(self) -> bool:
-        """Whether the topic is uploaded if the Cluster has a bucket, unless it is internal (design section 7.2)."""
+        """Whether the config allows uploads to the Cluster's bucket (design section 7.2).
+
+        The caller must check separately that the Cluster has a bucket and that the topic is not an internal one.
+        """
         return self.config.get("remote.storage.enable", "true").lower() == "true"
 
     def position_of(self, index: int) -> int:
@@ -312,9 +362,13 @@ class PartitionSet:
 
     @classmethod
     def from_object(cls, obj: Object, partitions: Sequence[PartitionState] | None = None) -> PartitionSet:
-        """Read a stored object. `partitions` stands in for the parsed `spec.partitions`. Raises `MALFORMED`."""
+        """Read a stored object. Raises `MALFORMED`.
+
+        If the caller passes `partitions`, that sequence is used and `spec.partitions` is not parsed.
+        """
         metadata, spec = obj["metadata"], obj["spec"]
         if partitions is None:
+            # A dictionary cannot be the key of a cache, so each element is encoded as JSON for the lookup.
             partitions = tuple(map(_shared_state, map(orjson.dumps, spec["partitions"])))
         annotations = metadata.get("annotations") or {}
         default_replicas = annotations.get(ANNOTATION_DEFAULT_REPLICAS)
@@ -356,7 +410,7 @@ class PartitionSet:
         return spec
 
     def to_object(self) -> Object:
-        """Return the object as `new_object` does."""
+        """Return the JSON form for the store. It has a UID and a version only if the slice was read from the store."""
         obj = new_object(
             PARTITION_SET,
             self.name,

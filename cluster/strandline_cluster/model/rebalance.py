@@ -1,6 +1,14 @@
-"""A plan for moving partitions between brokers, with its progress.
+"""The Rebalance resource: a request to move partitions between brokers, together with its plan and its progress.
 
-A user or the operator requests it, and brokers do not read it.
+A user creates a Rebalance, or the operator does, for example when brokers are added, removed or overloaded. The spec says
+what is wanted, and the controller records the rest in the status:
+
+1. It computes the *plan*, a list of moves, and stores it in `status.plan`. The plan never changes afterwards, so two
+   controllers cannot follow different plans.
+2. It starts a few moves at a time, because every move affects producers. `status.begun` counts how far it has come.
+3. It sets `status.completionTime` when the Rebalance has ended.
+
+Brokers do not read Rebalances. They see each move as an ordinary reassignment of a partition.
 """
 
 from __future__ import annotations
@@ -12,20 +20,24 @@ from typing import Any, Final, NamedTuple
 from strandline_cluster.model.objects import GROUP, DeclaredObject, Object, ObjectMeta
 
 LABEL_CAUSE: Final = f"{GROUP}/cause"
+"""The operator sets this label to `CAUSE_OVERLOAD` on a Rebalance that it creates to relieve overloaded brokers."""
 CAUSE_OVERLOAD: Final = "overload"
 
 
 class Move(NamedTuple):
-    """The reassignment of one partition in a plan. Replica lists start with the preferred leader.
-
-    `before` is the partition's target when the plan was made (`transitions.target_of`). `reason` is informational.
-    """
+    """The reassignment of one partition in a plan. Both replica lists start with the preferred leader."""
 
     topic: str
     partition: int
     before: tuple[int, ...]
+    """The brokers that the partition had when the plan was made.
+
+    If a reassignment was already under way, these are the brokers that it was moving to (`transitions.target_of`).
+    """
     after: tuple[int, ...]
+    """The brokers that the partition has once the move is complete."""
     reason: str = ""
+    """An explanation for users, such as "broker 3 is emptied"."""
 
     @classmethod
     def from_object(cls, obj: dict[str, Any]) -> Move:
@@ -51,21 +63,22 @@ class RebalanceMode(StrEnum):
     """The requested action for a Rebalance."""
 
     DRY_RUN = "DryRun"
+    """Compute and show the plan, but move nothing."""
     RUN = "Run"
     CANCEL = "Cancel"
 
 
 @dataclass(frozen=True, slots=True)
 class Rebalance(DeclaredObject):
-    """A Rebalance object."""
+    """A read-only view of a Rebalance object."""
 
     cluster: str
     mode: RebalanceMode
     leaving: frozenset[int]
-    """The brokers to empty."""
+    """The ids of the brokers that must end without replicas (`spec.leavingBrokers`)."""
     status: dict[str, Any]
     plan: tuple[Move, ...] | None
-    """None until the plan is computed. It is immutable after that."""
+    """The moves, or None until the controller has computed them. An empty plan means that nothing moves."""
     begun: int
     """How many moves at the start of `plan` have been started or skipped."""
 

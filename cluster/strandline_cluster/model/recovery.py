@@ -1,14 +1,26 @@
-"""The records of a recovery from an older cluster store (design section 11).
+"""The records through which the brokers and the controller repair a cluster store that has gone back in time.
 
-After etcd is restored from a backup, the store can be older than what the brokers have already acted on.
+After etcd is restored from a backup, the store can be older than what the brokers have already acted on. It may, for
+example, list a broker as in sync that has since fallen behind, and electing that broker would lose records. Each broker
+keeps its own copy of the cluster's state, called its *view*, so the brokers can repair the store:
 
-A broker that finds the store older than its own view of the cluster *freezes* that view, and announces a `FrozenView` in
-its Lease. The controller then starts a `Recovery` on the ClusterState. Both records are JSON in annotations.
+1. A broker that finds the store older than its view *freezes* the view, which means that it stops applying the store's
+   changes. It announces that with a `FrozenView` in its Lease, and the other brokers then freeze too.
+2. The controller starts a `Recovery` on the ClusterState, and waits for the announcements.
+3. For each kind of object, the controller chooses a *donor*, the broker with the newest copies. The donors write their
+   copies back to the store.
+4. The brokers follow the store again. They do not write back the Cluster, Topics and Users, and applying old versions of
+   those could undo the repair. The recovery is therefore *held* until those objects agree with the repaired state, or until
+   an administrator accepts the differences.
 
-For each kind of object, the controller chooses a *donor*: the broker that writes its newer copies back to the store.
-Brokers do not write Topics, Users and the Cluster back, so the recovery is then *held* while those may still be old.
+An *incident* is the name of one recovery. An administrator's approval must name it, so that an old approval in Git does not
+apply to a later recovery. An *era* is the time between two recoveries, and has a number. A restored store issues the same
+resource versions again, so versions are comparable only within one era.
 
-An *era* is the time between two recoveries. Resource versions are comparable only within one era.
+The same records serve a smaller repair. If PartitionSets have disappeared from an otherwise current store, they are *lost*,
+and the brokers can write just those back (`LostPhase`).
+
+Both records are stored as JSON in annotations. Design section 11 has the whole protocol.
 """
 
 from __future__ import annotations
@@ -22,7 +34,11 @@ from strandline_cluster.model.objects import ACCESS_RULES, CLUSTER_STATE, GROUP,
 
 ANNOTATION_RECOVERY: Final = f"{GROUP}/recovery"
 ANNOTATION_RECOVER_FROM: Final = f"{GROUP}/recover-from"
-"""On a Cluster: `<incident>/<broker id>`. The recovery follows that broker's history and waits for no missing broker."""
+"""An administrator sets this on a Cluster to decide which broker's view is right.
+
+The value is `<incident>/<broker id>`. The recovery then follows that broker's history and stops waiting for missing
+brokers.
+"""
 ANNOTATION_ACCEPT: Final = f"{GROUP}/accept"
 """On a Cluster: the incidents whose consequences an administrator accepts, separated by commas."""
 
@@ -31,11 +47,14 @@ WRITTEN_BACK_KINDS: Final = (PARTITION_SET, ACCESS_RULES, CLUSTER_STATE)
 
 
 class Evidence(IntEnum):
-    """Whether a frozen broker has itself seen that the store is older. Donors are among those with the highest value."""
+    """How a frozen broker knows that the store is older. Donors are chosen among the brokers with the highest value."""
 
+    # The broker has seen no sign itself. It froze because another broker or the controller announced a recovery.
     NONE = 0
-    # The store was restored again while the view was frozen. The view may descend from the first restored copy.
+    # The broker saw a sign only after it had compared its whole frozen view with the store and found none, so the store was
+    # restored a second time. This ranks below `DIRECT`, because the view may descend from the first restored copy.
     LATER = 1
+    # The broker itself found the store older than its view, at the latest in that comparison.
     DIRECT = 2
 
 
@@ -43,29 +62,36 @@ class Evidence(IntEnum):
 class FrozenView:
     """A broker's announcement that it no longer follows the store."""
 
+    # The era in which the view last followed the store.
     era: int
     # Why the broker froze, as a clause for the Cluster's status.
     reason: str
     evidence: Evidence = Evidence.NONE
     # The recovery that the broker takes part in. Empty until it has seen one and has compared its view with the store.
     incident: str = ""
-    # The resource version up to which the view has each of `WRITTEN_BACK_KINDS`. Empty if the broker has no view.
+    # For each of `WRITTEN_BACK_KINDS`, the resource version up to which the view has seen the store's changes. Empty if the
+    # broker has no view, for example because its volume is empty.
     versions: dict[str, int] = field(default_factory=dict)
-    # The brokers that have replicas in the view.
+    # The brokers that have replicas in the view. The controller waits for their announcements too.
     brokers: tuple[int, ...] = ()
     # The cluster id on the broker's volume. Empty if the volume is empty.
     cluster_id: str = ""
     # Why the broker's last step of the recovery failed.
     error: str = ""
-    # The recovery in which the broker has written its copies of lost PartitionSets.
+    # The incident in which the broker has written its copies of lost PartitionSets, or empty. The controller waits until
+    # this names the current incident.
     wrote_lost_in: str = ""
     # A digest of the view's PartitionSets without the lost ones. Empty for a broker before format version 8.
     slices_digest: str = ""
-    # The sum of the epochs in the view's copies of lost PartitionSets. Newer copies have a higher sum.
+    # The sum of the epochs in the view's copies of lost PartitionSets. Epochs only rise, so newer copies have a higher sum.
+    # The sum decides between possible donors that have the same `slices_digest`.
     lost_epochs: int = 0
 
     def rank(self, kind: str) -> tuple[int, Evidence, int]:
-        """Return a sort key by which the view with the newest objects of a kind comes last."""
+        """Return a sort key that is highest for the view with the newest objects of `kind`.
+
+        The era comes first, because the resource versions of different eras cannot be compared.
+        """
         return self.era, self.evidence, self.versions.get(kind, -1)
 
     @classmethod
@@ -106,12 +132,19 @@ class FrozenView:
 
 
 class RecoveryPhase(StrEnum):
-    """The progress of a recovery. The first three phases stop all other decisions of the controller.
+    """The progress of a recovery. In the first three phases, the controller makes no other decisions.
 
-    Gathering ──all brokers have announced──▶ Writing ──all kinds written, new era──▶ Held ──no difference──▶ Done
-    Writing ──both histories may have acknowledged records──▶ Diverged ──`recover-from`──▶ Writing
-    Gathering ──no broker has evidence, new era──▶ Done, or Held if an earlier hold has not ended
-    Held or Done ──a broker freezes──▶ Gathering
+        from          when                                                      to
+        Held or Done  a broker freezes                                          Gathering
+        Gathering     all brokers have announced their views                    Writing
+        Gathering     no broker has evidence (a new era starts)                 Done, or Held if an earlier hold continues
+        Writing       all kinds are written back (a new era starts)             Held
+        Writing       two histories may both have acknowledged records          Diverged
+        Diverged      an administrator chooses a history with `recover-from`    Writing
+        Held          no difference is left, or an administrator accepts them   Done
+
+    Two histories arise if a broker that was down since the backup accepts the restored store and leads partitions from it,
+    while the other brokers remember a later state.
     """
 
     GATHERING = "Gathering"
@@ -122,7 +155,11 @@ class RecoveryPhase(StrEnum):
 
 
 class LostPhase(StrEnum):
-    """The progress of a recovery that only writes lost PartitionSets back. Its own phase stays `Gathering`."""
+    """The progress of a recovery that only writes lost PartitionSets back.
+
+    Such a recovery needs no donors, because every broker writes its own copies. `Recovery.phase` stays `Gathering` while
+    the brokers first freeze and then write. `NONE` means that no such recovery is running.
+    """
 
     NONE = ""
     FREEZING = "Freezing"
@@ -139,7 +176,10 @@ class Donor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """What the donor knew about the objects that brokers do not write back."""
+    """What the donor knew about the objects that brokers do not write back.
+
+    During the hold, the controller uses these facts to tell an administrator what the restored objects would change.
+    """
 
     # The spec of the Cluster in the donor's view, or None if the view had no Cluster.
     cluster_spec: dict[str, Any] | None = None
@@ -156,14 +196,17 @@ class Recovery:
     # The name of this recovery in `recover-from` and `accept`.
     incident: str = ""
     phase: RecoveryPhase = RecoveryPhase.DONE
-    # The store's era. It rises, by any amount, when the brokers may follow the store again.
+    # The store's era. It rises, possibly by more than one, to tell the frozen brokers that they may follow the store again.
     era: int = 0
-    # The highest era of any frozen view when this recovery began.
+    # The highest era of any frozen view when this recovery began. If a view of a later era appears, this record may itself
+    # come from a backup, so the controller starts a new incident.
     view_era: int = 0
+    # The donor of each of `WRITTEN_BACK_KINDS`. Empty until the controller has chosen them.
     donors: dict[str, Donor] = field(default_factory=dict)
     # The kinds that their donors have written back.
     written: tuple[str, ...] = ()
-    # The brokers that share the donors' history. All other brokers are overruled.
+    # The brokers that share the donors' history. Any other broker may have accepted the restored store, so its view is
+    # overruled.
     witnesses: tuple[int, ...] = ()
     # An administrator chose the history with `recover-from`.
     is_chosen: bool = False
@@ -173,7 +216,8 @@ class Recovery:
     hold: Hold | None = None
     # Set if the store is not older, but an administrator has asked for lost PartitionSets (design section 11.9).
     lost_phase: LostPhase = LostPhase.NONE
-    # The annotation that this value was read from, for a compare-and-swap.
+    # The annotation that this value was read from. A write tests that the annotation still has this text, so it cannot
+    # overwrite a concurrent change.
     stored_text: str = field(default="", compare=False, repr=False)
 
     @property
@@ -188,7 +232,7 @@ class Recovery:
 
     @property
     def due_kind(self) -> str:
-        """The kind that is written back next."""
+        """The kind that is written back next. If all kinds are written, the last one is returned."""
         return next((kind for kind in WRITTEN_BACK_KINDS if kind not in self.written), CLUSTER_STATE)
 
     @classmethod

@@ -1,7 +1,11 @@
-"""The informational part of a Lease about bucket and disk, from which the controller derives Cluster conditions.
+"""A broker's report on the health of its tiered storage bucket and its disk.
 
-It is small and changes rarely, because every broker watches all Leases and each renewal writes the whole Lease. Brokers
-serve fast-changing values (bytes, ages) over HTTP instead.
+Each broker publishes a `StorageReport` as JSON in an annotation of its Lease. The controller reads the reports of all live
+brokers and derives the Cluster's conditions from them, for example that the bucket is unreachable.
+
+The report must be small and change rarely, because every broker watches all Leases and each renewal writes the whole Lease.
+It therefore says since when a problem exists, and not how old the problem is. Brokers serve values that change quickly,
+such as byte counts, over HTTP instead.
 """
 
 from __future__ import annotations
@@ -11,11 +15,13 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 MAX_MESSAGE: Final = 300
-"""Bucket error messages are truncated to this many characters."""
+"""Free text, such as a bucket's error message, is truncated to this many characters to keep the Lease small."""
 BUCKET_READY: Final = "Ready"
+# The values of `StorageReport.producers`. As its volume fills, a broker first throttles producers and then rejects them.
 PRODUCERS_FREE: Final = "free"
 PRODUCERS_THROTTLED: Final = "throttled"
 PRODUCERS_REFUSED: Final = "refused"
+# The values of `StorageReport.filled_by`.
 FILLED_BY_BACKLOG: Final = "backlog"
 """The volume is filling with records that wait for their upload."""
 FILLED_BY_TRANSACTIONS: Final = "transactions"
@@ -37,18 +43,24 @@ class StorageReport:
     unreachable_since: str = ""
     """While the bucket is unreachable, the time of its last response."""
     unprotected_since: str = ""
-    """The write time of the oldest record that was overdue for upload when the delay was detected."""
-    stuck: int = 0
-    """How many partitions that this broker leads need manual intervention in their tiering."""
-    producers: str = PRODUCERS_FREE
-    """One of the `PRODUCERS` values."""
-    failing: str = ""
-    """The operations that keep failing although the bucket responds.
+    """While uploads are overdue, the write time of the oldest record that was waiting when the broker noticed the delay.
 
-    A change makes the operator poll the broker's problems at once.
+    Such a record is *unprotected*, because only the brokers' volumes have it.
+    """
+    stuck: int = 0
+    """The number of partitions led by this broker whose tiering cannot continue until an administrator acts."""
+    producers: str = PRODUCERS_FREE
+    """Whether the broker accepts, throttles or rejects producers' writes, as one of the `PRODUCERS` constants."""
+    failing: str = ""
+    """The operations that keep failing although the bucket responds, or empty.
+
+    The broker serves the details over HTTP. When this text changes, the operator requests them at once.
     """
     filled_by: str = ""
-    """One of the `FILLED_BY` values while producers are restricted. Earlier versions do not report it."""
+    """Why producers are throttled or rejected, as one of the `FILLED_BY` constants.
+
+    Empty if producers are not restricted, or if the broker is of an earlier version that does not report the cause.
+    """
 
     @classmethod
     def parse(cls, text: str) -> StorageReport:
@@ -64,15 +76,16 @@ class StorageReport:
             return cls()
         stuck = document.get("stuck")
         return cls(
-            bucket=_text(document, "bucket"),
-            message=_text(document, "message")[:MAX_MESSAGE],
+            bucket=_string_or_empty(document, "bucket"),
+            message=_string_or_empty(document, "message")[:MAX_MESSAGE],
             conditional_writes=document.get("conditionalWrites") is True,
-            unreachable_since=_text(document, "awaySince"),
-            unprotected_since=_text(document, "unprotectedSince"),
+            unreachable_since=_string_or_empty(document, "awaySince"),
+            unprotected_since=_string_or_empty(document, "unprotectedSince"),
+            # `isinstance` would also accept JSON's `true`, because `bool` is a subclass of `int`.
             stuck=stuck if type(stuck) is int and stuck > 0 else 0,
-            producers=_text(document, "producers") or PRODUCERS_FREE,
-            failing=_text(document, "failing")[:MAX_MESSAGE],
-            filled_by=_text(document, "filledBy")[:MAX_MESSAGE],
+            producers=_string_or_empty(document, "producers") or PRODUCERS_FREE,
+            failing=_string_or_empty(document, "failing")[:MAX_MESSAGE],
+            filled_by=_string_or_empty(document, "filledBy")[:MAX_MESSAGE],
         )
 
     def to_annotation(self) -> str:
@@ -96,6 +109,6 @@ class StorageReport:
 EMPTY_STORAGE_REPORT: Final = StorageReport()
 
 
-def _text(document: dict[str, Any], key: str) -> str:
+def _string_or_empty(document: dict[str, Any], key: str) -> str:
     value = document.get(key)
     return value if isinstance(value, str) else ""

@@ -1,15 +1,25 @@
-"""A Table, which writes a topic to an Iceberg table: its spec, and the status that its writer reports.
+"""The Table resource, which asks for the records of a topic to be copied continuously into an Apache Iceberg table.
 
-spec:
-  topic: orders
-  table: shop.orders
-  keys: {format: text}
-  values:
-    format: json
-    columns: [{name: id, type: long}, {name: tags, type: list<string>}]
-    onIncompatible: KeepRaw
-  commitInterval: 10m
-  acceptedLosses: [{partition: 0, firstOffset: 100, lastOffset: 199}]
+A process called the *writer* consumes the topic, turns each record into a row, and commits the new rows at intervals. With
+each commit it stores a *checkpoint* in the Iceberg table: the offsets up to which the table has the topic's records.
+"Table" with a capital letter is the resource, and "table" is the Iceberg table.
+
+The first half of this module parses the spec into a `TableSpec`. It checks every field itself, because a writer can also
+run from a local manifest that no API server has validated. For example:
+
+    spec:
+      topic: orders
+      table: shop.orders
+      keys: {format: text}
+      values:
+        format: json
+        columns: [{name: id, type: long}, {name: tags, type: list<string>}]
+        onIncompatible: KeepRaw
+      commitInterval: 10m
+      acceptedLosses: [{partition: 0, firstOffset: 100, lastOffset: 199}]
+
+The second half defines the `TableStatus` that the writer reports. If the writer cannot continue until the user acts, for
+example because retention has deleted records that the table lacks, it *stalls* and reports a `TableReason`.
 """
 
 from __future__ import annotations
@@ -31,9 +41,10 @@ MAX_COMMIT_INTERVAL_MS: Final = 3_600_000
 MAX_COLUMNS: Final = 1_000
 MAX_ACCEPTED_LOSSES: Final = 1_000
 TABLE_PATTERN: Final = r"^[A-Za-z0-9_-]{1,128}(\.[A-Za-z0-9_-]{1,128}){1,7}$"
-"""At least one level of namespace, and the table's name."""
+"""The name of an Iceberg table: one to seven levels of namespace and then the table's own name, separated by dots."""
 _TOPIC_PATTERN: Final = r"[A-Za-z0-9._-]{1,249}"
-# `clusterRef`, `source` and `catalog` are for the operator.
+# All fields of the spec. Only the operator reads `clusterRef`, `source` and `catalog`, so this module accepts them without
+# looking inside.
 _FIELDS: Final = (
     "clusterRef",
     "source",
@@ -57,12 +68,17 @@ class OnIncompatible(StrEnum):
     """What happens to records whose type the table's column cannot take."""
 
     STALL = "Stall"
+    """The writer stops at the record until the user acts."""
     KEEP_RAW = "KeepRaw"
-    """They become rows with `error` and `raw`."""
+    """The record becomes a row with the reason in the column `error` and the original bytes in the column `raw`."""
 
 
 class TableIdentity(NamedTuple):
-    """The Table that may write an Iceberg table. The namespace is empty if a local manifest has none."""
+    """The namespace and name of a Table resource. The namespace is empty if a local manifest has none.
+
+    The writer records this identity in the Iceberg table, and stalls if the table has another one. A staging copy of a
+    manifest can therefore not write to production's table by accident.
+    """
 
     namespace: str
     name: str
@@ -76,12 +92,16 @@ class TableIdentity(NamedTuple):
         metadata = manifest.get("metadata")
         if not isinstance(metadata, Mapping):
             raise TableSpecError("metadata: expected a mapping with `name`")
-        namespace = _text("metadata", metadata, "namespace") if metadata.get("namespace") else ""
-        return cls(namespace, _text("metadata", metadata, "name"))
+        namespace = _required_text("metadata", metadata, "namespace") if metadata.get("namespace") else ""
+        return cls(namespace, _required_text("metadata", metadata, "name"))
 
 
 class AcceptedLoss(NamedTuple):
-    """Offsets that the table may lack. Both ends are included, as in the message of the stall."""
+    """A range of offsets that the user allows the table to lack.
+
+    The writer stalls if records were removed from the topic before it could copy them. Its message names the range, and the
+    user lets it continue by adding that range to `spec.acceptedLosses`. Both ends are included, as in the message.
+    """
 
     partition: int
     first_offset: int
@@ -95,10 +115,13 @@ class Values:
     format: str | None = "bytes"
     """One of `VALUE_FORMATS`, or None if the schema registry decodes them."""
     columns: Struct | None = None
-    """The fields of JSON values. With a registry, they replace the types of JSON Schema records."""
+    """The fields of JSON values, as the user declared them.
+
+    With a schema registry they are optional, and replace the types that the registry gives for records with a JSON Schema.
+    """
     registry_url: str | None = None
     registry_secret: str | None = None
-    """The Secret with the registry's credentials, for the operator."""
+    """The name of the Secret with the registry's credentials. Only the operator reads it."""
     on_incompatible: OnIncompatible = OnIncompatible.STALL
 
 
@@ -116,7 +139,10 @@ class TableSpec:
 
     @property
     def group(self) -> str:
-        """The consumer group whose offsets show the table's progress. The writer never reads them."""
+        """The consumer group in which the writer commits its offsets, so that monitoring tools can show its lag.
+
+        The writer never reads these offsets. It resumes from the checkpoint in the table.
+        """
         return f"{self.table}.table"
 
     @classmethod
@@ -125,7 +151,7 @@ class TableSpec:
         if not isinstance(manifest, Mapping) or manifest.get("kind") != "Table":
             raise TableSpecError("kind: expected a manifest with `kind: Table`")
         spec = _mapping("spec", manifest.get("spec"), _FIELDS)
-        topic, table = _text("spec", spec, "topic"), _text("spec", spec, "table")
+        topic, table = _required_text("spec", spec, "topic"), _required_text("spec", spec, "table")
         if not re.fullmatch(_TOPIC_PATTERN, topic):
             raise TableSpecError("spec.topic: expected the name of one topic")
         if not re.fullmatch(TABLE_PATTERN, table):
@@ -136,15 +162,18 @@ class TableSpec:
         return cls(
             topic=topic,
             table=table,
-            values=_values(spec.get("values")),
-            key_format=_choice("spec.keys", keys, "format", KEY_FORMATS) or "bytes",
+            values=_parse_values(spec.get("values")),
+            key_format=_optional_choice("spec.keys", keys, "format", KEY_FORMATS) or "bytes",
             commit_interval_ms=_commit_interval_ms(spec.get("commitInterval", DEFAULT_COMMIT_INTERVAL)),
             accepted_losses=tuple(_accepted_losses(spec)),
         )
 
 
 def _mapping(path: str, value: object, known: tuple[str, ...]) -> Mapping[str, Any]:
-    """Return the fields of an object, which may be missing."""
+    """Return `value` as a mapping that has only `known` fields. A missing value (None) counts as an empty mapping.
+
+    Like the functions below, this raises TableSpecError. `path` is the value's place in the manifest, for the message.
+    """
     if value is None:
         return {}
     if not isinstance(value, Mapping):
@@ -158,7 +187,7 @@ def _mapping(path: str, value: object, known: tuple[str, ...]) -> Mapping[str, A
 def _entries(
     path: str, value: object, known: tuple[str, ...], limit: int
 ) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the path and the fields of each object in a list, which may be missing."""
+    """Yield the path and the fields of each mapping in a list of at most `limit`. A missing list counts as empty."""
     if value is None:
         return
     if not isinstance(value, list) or len(value) > limit:
@@ -167,7 +196,7 @@ def _entries(
         yield f"{path}[{index}]", _mapping(f"{path}[{index}]", entry, known)
 
 
-def _text(path: str, fields: Mapping[str, Any], name: str) -> str:
+def _required_text(path: str, fields: Mapping[str, Any], name: str) -> str:
     value = fields.get(name)
     if value is None:
         raise TableSpecError(f"{path}.{name}: this field is required")
@@ -176,27 +205,29 @@ def _text(path: str, fields: Mapping[str, Any], name: str) -> str:
     return value
 
 
-def _number(path: str, fields: Mapping[str, Any], name: str) -> int:
+def _required_number(path: str, fields: Mapping[str, Any], name: str) -> int:
     value = fields.get(name)
     if type(value) is not int or value < 0:
         raise TableSpecError(f"{path}.{name}: expected a number from 0 on, without quotes")
     return value
 
 
-def _choice(path: str, fields: Mapping[str, Any], name: str, choices: tuple[str, ...]) -> str | None:
+def _optional_choice(path: str, fields: Mapping[str, Any], name: str, choices: tuple[str, ...]) -> str | None:
+    """Return a field that must be one of `choices`, or None if it is not set."""
     value: str | None = fields.get(name)
     if value is not None and value not in choices:
         raise TableSpecError(f"{path}.{name}: expected one of {', '.join(choices)}")
     return value
 
 
-def _values(value: object) -> Values:
+def _parse_values(value: object) -> Values:
+    """Parse `spec.values`. The values are decoded either by a fixed `format` or through a `schemaRegistry`."""
     path = "spec.values"
     fields = _mapping(path, value, ("format", "columns", "schemaRegistry", "onIncompatible"))
-    format_name = _choice(path, fields, "format", VALUE_FORMATS)
-    columns = _columns(fields.get("columns"))
+    format_name = _optional_choice(path, fields, "format", VALUE_FORMATS)
+    columns = _parse_columns(fields.get("columns"))
     on_incompatible = OnIncompatible(
-        _choice(path, fields, "onIncompatible", tuple(OnIncompatible)) or OnIncompatible.STALL
+        _optional_choice(path, fields, "onIncompatible", tuple(OnIncompatible)) or OnIncompatible.STALL
     )
     if fields.get("schemaRegistry") is None:
         if format_name == "json" and columns is None:
@@ -208,16 +239,16 @@ def _values(value: object) -> Values:
         return Values(format_name or "bytes", columns, on_incompatible=on_incompatible)
     if format_name is not None:
         raise TableSpecError(f"{path}: set either `format` or `schemaRegistry`")
-    return _registry_values(fields["schemaRegistry"], columns, on_incompatible)
+    return _parse_registry_values(fields["schemaRegistry"], columns, on_incompatible)
 
 
-def _registry_values(value: object, columns: Struct | None, on_incompatible: OnIncompatible) -> Values:
+def _parse_registry_values(value: object, columns: Struct | None, on_incompatible: OnIncompatible) -> Values:
     path = "spec.values.schemaRegistry"
     registry = _mapping(path, value, ("url", "secretName"))
-    url = _text(path, registry, "url")
+    url = _required_text(path, registry, "url")
     if not re.fullmatch(r"https?://[^\s@,?#]+", url):
         raise TableSpecError(f"{path}.url: expected one URL without a password, such as http://registry:8081")
-    secret = _text(path, registry, "secretName") if "secretName" in registry else None
+    secret = _required_text(path, registry, "secretName") if "secretName" in registry else None
     return Values(
         format=None,
         columns=columns,
@@ -227,10 +258,11 @@ def _registry_values(value: object, columns: Struct | None, on_incompatible: OnI
     )
 
 
-def _columns(value: object) -> Struct | None:
+def _parse_columns(value: object) -> Struct | None:
+    """Parse `spec.values.columns`. Return None if no column is declared."""
     columns = []
     for path, entry in _entries("spec.values.columns", value, ("name", "type"), MAX_COLUMNS):
-        name, text = _text(path, entry, "name"), _text(path, entry, "type")
+        name, text = _required_text(path, entry, "name"), _required_text(path, entry, "type")
         try:
             columns.append(Column(name, parse_type(text)))
         except ValueError as error:
@@ -256,9 +288,9 @@ def _accepted_losses(spec: Mapping[str, Any]) -> Iterator[AcceptedLoss]:
     entries = _entries("spec.acceptedLosses", spec.get("acceptedLosses"), names, MAX_ACCEPTED_LOSSES)
     for path, entry in entries:
         loss = AcceptedLoss(
-            partition=_number(path, entry, "partition"),
-            first_offset=_number(path, entry, "firstOffset"),
-            last_offset=_number(path, entry, "lastOffset"),
+            partition=_required_number(path, entry, "partition"),
+            first_offset=_required_number(path, entry, "firstOffset"),
+            last_offset=_required_number(path, entry, "lastOffset"),
         )
         if loss.last_offset < loss.first_offset:
             raise TableSpecError(f"{path}.lastOffset: must not be below firstOffset")
@@ -273,15 +305,21 @@ class TableReason(StrEnum):
 
     # Stalls, which last until the user acts.
     RECORDS_LOST = "RecordsLost"
+    """Records were removed from the topic before the writer copied them. See `AcceptedLoss`."""
     TOMBSTONES_MAY_BE_MISSING = "TombstonesMayBeMissing"
+    """The writer fell further behind than `delete.retention.ms`, so compaction may have removed deletions of keys."""
     DIVERGED = "Diverged"
+    """A restore or an unclean election removed or replaced records that the table already has."""
     TOPIC_RECREATED = "TopicRecreated"
     SCHEMA_INCOMPATIBLE = "SchemaIncompatible"
     FOREIGN_TABLE = "ForeignTable"
-    """The table has rows without a checkpoint, or another format version or partitioning."""
+    """The table was not made for this writer: it has rows but no checkpoint, or another format version or partitioning."""
     OWNED_BY_ANOTHER_TABLE = "OwnedByAnotherTable"
+    """A Table with another `TableIdentity` wrote the table."""
     CHECKPOINT_LOST = "CheckpointLost"
+    """The table was replaced, or rolled back to a snapshot that has no checkpoint."""
     WAREHOUSE_NOT_ALLOWED = "WarehouseNotAllowed"
+    """The table would be stored under the prefix of the cluster's tiered storage, or inside the writer's pod."""
     # The writer waits for another system.
     TOPIC_NOT_FOUND = "TopicNotFound"
     ACCESS_DENIED = "AccessDenied"
@@ -293,10 +331,10 @@ class TableReason(StrEnum):
     @property
     def is_stall(self) -> bool:
         """Whether only the user can remove the cause."""
-        return self not in _WAITS
+        return self not in _WAITS_FOR_ANOTHER_SYSTEM
 
 
-_WAITS: Final = frozenset(
+_WAITS_FOR_ANOTHER_SYSTEM: Final = frozenset(
     {
         TableReason.TOPIC_NOT_FOUND,
         TableReason.ACCESS_DENIED,
@@ -323,17 +361,21 @@ class OpenTransaction(NamedTuple):
 
 @dataclass(frozen=True)
 class TableStatus:
-    """What a writer reports. None means unknown."""
+    """The progress and the problems that a writer reports. A number is None while it is unknown."""
 
     lag: int | None = None
-    """The offsets between the table's checkpoint and the high watermarks, including those that await the next commit."""
+    """How many offsets lie between the table's checkpoint and the high watermarks.
+
+    Records that the writer has read but not yet committed count too.
+    """
     rows: int | None = None
     """The rows that the Table has committed since the table was created. Other engines may have deleted some."""
     error_rows: int | None = None
     """How many of `rows` have an error."""
     last_commit_ms: int | None = None
-    """Also None before the first commit. It does not advance while the topic is idle."""
+    """The wall-clock time of the last commit, or None before the first. It does not advance while the topic is idle."""
     open_transactions: tuple[OpenTransaction, ...] = ()
     problem: TableProblem | None = None
+    """Why the writer makes no progress, or None if nothing stops it."""
     warning: str | None = None
     """A failure that does not stop the writer, such as a denied commit of the group's offsets."""

@@ -1,11 +1,19 @@
-"""A read-only view of a Topic, with the fields that the operator and brokers need.
+"""A read-only view of a Topic resource, with the fields that the operator and the brokers need.
 
-A Topic has one of three origins, which decide whether it may manage a topic that another Topic names too:
+A *Topic* is the Kubernetes object, and a *topic* is the Kafka topic that it describes. Several Topics can name the same
+topic, but only one of them *manages* it, which means that the operator applies its spec. Which one depends on where the
+Topics came from. In order of precedence:
 
-- A *declared* Topic was written or edited by a person.
-- A Topic *from a client* was created by a broker for a Kafka client. It has the label `strandline.io/created-by`, which
-  this module calls the *clients' label*.
-- A *placeholder* was created by a restore, in place of a declared Topic that has not been applied again.
+1. A *declared* Topic was written or edited by a person.
+2. A Topic *from a client* was created by a broker when a Kafka client created the topic. It has the label
+   `strandline.io/created-by`, which this module calls the *clients' label*.
+3. A *placeholder* was created by a restore, in place of a declared Topic that has not been applied again.
+
+For example, an application creates the topic `orders`, and a user later adds a Topic for `orders` to Git. The user's Topic
+then takes the topic over. If the user's manifest has the same object name, it is applied to the existing object instead,
+and that object becomes a declared one. `declaration` detects such an apply.
+
+A Topic is *foreign* if it is in another namespace than its Cluster. Such a namespace is called a *tenant*.
 """
 
 from __future__ import annotations
@@ -31,6 +39,7 @@ from strandline_cluster.model.objects import (
 from strandline_cluster.topic_config import config_strings
 
 TOPIC_FINALIZER: Final = f"{GROUP}/topic"
+"""The operator adds this finalizer to a Topic that manages a topic, so that it can handle the Topic's deletion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,18 +55,20 @@ class Topic(DeclaredObject):
     """The name that Kafka clients use."""
     partitions: int
     replicas: int
-    """`spec.replicas`. If that is unset, the number in the status, or 1."""
+    """The replication factor: `spec.replicas`, or else the number in the status, or else 1. See `declares_replicas`."""
     config: dict[str, str]
     """Only the settings that the user set, as the user wrote them."""
     deletion_policy: str
+    """`Retain` if the topic outlives this object, or `Delete` if the topic is deleted with it."""
     deletion_grace_period: str
+    """How long the records of the deleted topic are kept so that the deletion can be undone, such as `24h`."""
     status: dict[str, Any]
     declares_replicas: bool = True
     """Whether `spec.replicas` is set. If not, a new topic gets the default factor and an existing topic keeps its own."""
     shared_with: tuple[str, ...] = ()
     """The tenants with read access."""
     manifest: AppliedManifest | None = None
-    """The manifest that was applied to the object, if that has left a trace."""
+    """What is known about the manifest that was applied to the object, or None if the metadata shows no apply."""
     is_deleted_by_client: bool = False
     """Whether the object is being deleted for a DeleteTopics request."""
 
@@ -73,10 +84,11 @@ class Topic(DeclaredObject):
 
     @property
     def precedence(self) -> tuple[bool, bool, str, bool, str]:
-        """The sort key among the Topics of one topic name. The lowest manages the topic.
+        """The sort key among the Topics that name the same topic. The Topic with the lowest key manages the topic.
 
-        A declared Topic precedes one of a Kafka client, which precedes a placeholder. Otherwise the oldest comes first.
-        Creation times have whole seconds. Within a second, the Topic that already manages the topic has the finalizer.
+        The origin decides first (see the module's docstring), and then the older Topic wins. Creation times have only whole
+        seconds, so two Topics can be equally old. The one that already has the finalizer then wins, because it already
+        manages the topic. The UID breaks any remaining tie, so that every process chooses the same Topic.
         """
         is_new = TOPIC_FINALIZER not in self.meta.finalizers
         return self.is_placeholder, self.is_from_client, self.meta.creation_timestamp, is_new, self.uid
@@ -85,17 +97,22 @@ class Topic(DeclaredObject):
     def is_placeholder(self) -> bool:
         """Whether a restore created the object in place of a declared Topic, and it is still unchanged."""
         meta = self.meta
-        has_own_metadata = meta.annotations.keys() == {ANNOTATION_RESTORED_FROM} and not meta.labels
-        return has_own_metadata and meta.generation <= 1 and self.manifest is None
+        has_only_restore_mark = meta.annotations.keys() == {ANNOTATION_RESTORED_FROM} and not meta.labels
+        # The generation starts at 1, and rises with every edit of the spec.
+        return has_only_restore_mark and meta.generation <= 1 and self.manifest is None
 
     @property
     def is_from_client(self) -> bool:
         """Whether the object exists only because a Kafka client created its topic."""
+        # Brokers create Topics only in the Cluster's namespace, so the label on a foreign Topic was set by a person.
         return self.created_by_kafka_admin and not self.is_foreign and self.manifest is None
 
     @property
     def is_declared(self) -> bool:
-        """Whether a person wrote or edited the object, so that it may take a topic over or inherit one."""
+        """Whether a person wrote or edited the object.
+
+        Only such a Topic may take a topic over from another Topic, or inherit the topic when that Topic is deleted.
+        """
         return not self.is_from_client and not self.is_placeholder
 
     @property
@@ -116,12 +133,19 @@ class Topic(DeclaredObject):
 
     @property
     def created_by_kafka_admin(self) -> bool:
-        """Whether the topic is left to Kafka clients: a client created it, or its manifest has the clients' label."""
+        """Whether the object has a valid clients' label, which leaves the topic under the control of Kafka clients.
+
+        Unlike `is_from_client`, this is also true for a declared Topic whose manifest sets the label on purpose.
+        """
         return self._has_client_label and not self.has_outdated_label
 
     @property
     def has_outdated_label(self) -> bool:
-        """Whether the object still has the clients' label, although a manifest without it was applied."""
+        """Whether the object still has the clients' label, although a manifest without the label was applied to it.
+
+        An apply keeps the labels that the manifest omits, so the operator has to remove this one. It does so only once, and
+        records that in `ANNOTATION_LABEL_REMOVED`. If the label appears again, a user has set it on purpose.
+        """
         if self.manifest is None or self.is_foreign or ANNOTATION_LABEL_REMOVED in self.meta.annotations:
             return False
         return self._has_client_label and not self.manifest.has_client_label

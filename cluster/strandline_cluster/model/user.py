@@ -1,4 +1,12 @@
-"""A read-only view of a User."""
+"""A read-only view of a User resource, which declares a Kafka client's identity and what that client may do.
+
+The operator turns each User into the objects that the brokers enforce: credentials for a password, and AccessRules for the
+ACLs and quotas.
+
+A User authenticates in one of two styles. It names a type in `spec.authentication`, such as `scram-sha-512` for a password.
+Or it names a Kubernetes service account in `spec.serviceAccountName`, and the client presents that account's token.
+`User.from_object` reduces both styles to a `username` and an `authentication` type.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +18,7 @@ from strandline_cluster.model.objects import DeclaredObject, Object, ObjectMeta
 
 
 class SecretKey(NamedTuple):
-    """One value of a Secret in the User's namespace."""
+    """A reference to one value of a Secret in the User's namespace: the Secret's name, and the key within it."""
 
     name: str
     key: str
@@ -18,23 +26,27 @@ class SecretKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class User(DeclaredObject):
-    """A User object: a client identity in a Cluster, with its ACLs, quotas and group configs.
-
-    `authentication` is the authentication type. `acls`, `quotas` and `groups` have the same shape as in the manifest.
-    `cluster_namespace` is the Cluster's namespace, and is empty in a store without namespaces.
-    `password_source` is None if the operator generates the password.
-    """
+    """A User object. `acls`, `quotas` and `groups` are plain JSON, in the same shape as in the manifest."""
 
     cluster: str
     cluster_namespace: str
+    """The namespace of the Cluster, which may differ from the User's. Empty in a store without namespaces."""
     username: str
+    """The name under which the client authenticates and to which ACLs refer. It defaults to the object's name."""
     authentication: str
+    """The type of authentication, such as `scram-sha-512` or `oauth`."""
     acls: tuple[dict[str, Any], ...]
     quotas: dict[str, Any]
     status: dict[str, Any]
     access: str = ""
+    """`Tenant` if the user may use everything under its tenant's prefix without explicit ACLs, and otherwise empty."""
     password_source: SecretKey | None = None
+    """The Secret from which the password comes, or None if the User supplies none.
+
+    If a password is needed (`has_password`), the operator then generates it.
+    """
     groups: tuple[dict[str, Any], ...] = ()
+    """The settings that the User declares for its groups."""
 
     @property
     def has_password(self) -> bool:
@@ -70,6 +82,7 @@ def _password_source(authentication: Object) -> SecretKey | None:
     if "password" not in authentication:
         return None
     reference = authentication["password"]["valueFrom"]["secretKeyRef"]
-    if not is_object_name(reference["name"]):  # The name becomes part of a request's path.
+    # The name becomes part of a URL on the API server, so a name with "/" or ".." could address another object.
+    if not is_object_name(reference["name"]):
         raise ValueError("secretKeyRef.name is not the name of a Secret")
     return SecretKey(reference["name"], reference["key"])

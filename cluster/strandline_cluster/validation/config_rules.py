@@ -1,8 +1,16 @@
-"""Validates the Kafka settings in `spec.config`, and generates the equivalent CEL rules for the API server.
+"""Checks the Kafka settings in the `spec.config` of a Topic or a Cluster, such as `retention.ms: 7d`.
 
-Both use the broker's tables of settings, so `kubectl apply`, `strandline apply` and Kafka clients accept the same
-values. `make manifests` writes the rules to `crds/`, and a test checks that they are current. `config_problems` reports
-more than the rules do: it suggests the closest name and checks combinations of settings.
+A setting can arrive by three routes: from a Kafka client, from `strandline apply`, or from `kubectl apply`. All three must
+accept the same values, so all are checked against the broker's own tables of settings. This module covers the two routes
+that use manifests:
+
+- `config_problems` checks a manifest in Python. It also suggests the closest name for an unknown setting, and checks
+  combinations of settings.
+- `kubectl apply` goes to the API server, which runs none of our code. It does evaluate rules in the Common Expression
+  Language (CEL) that a CustomResourceDefinition (CRD) contains. `rules` therefore translates each setting's type and range
+  into such a rule.
+
+`make manifests` writes the rules to `crds/`, and a test checks that they are current.
 """
 
 from __future__ import annotations
@@ -26,11 +34,14 @@ from strandline_cluster.topic_config import (
 )
 from strandline_cluster.validation.schema import Problem, definitions_directory
 
+# The definitions of settings, by name.
 Table = Mapping[str, TopicConfig]
+# The topic settings for which a Cluster may set a default.
 _TOPIC_DEFAULTS: Table = {name: config for name, config in TOPIC_CONFIGS.items() if not config.per_topic}
 TABLES: Mapping[str, Table] = {TOPIC: TOPIC_CONFIGS, CLUSTER: {**_TOPIC_DEFAULTS, **CLUSTER_SETTINGS}}
 """The settings that `spec.config` accepts, by kind."""
-# Kafka's settings that users expect in `spec.config`, by kind and name, with the field that takes their value.
+# Settings that users tend to put into `spec.config` although they belong elsewhere. The key is the kind and the setting's
+# name, and the value is the right field, which the error message names.
 _MISPLACED: Mapping[tuple[str, str], str] = {
     (CLUSTER, "num.partitions"): "spec.brokerConfig",
     (CLUSTER, "default.replication.factor"): "spec.brokerConfig",
@@ -45,7 +56,8 @@ _MISPLACED: Mapping[tuple[str, str], str] = {
 def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] | None) -> Iterator[Problem]:
     """Yield the problems in `spec.config` that can be found without other objects.
 
-    An unchanged config is not validated again, so the object's other fields always remain editable.
+    `old` is the spec that this one replaces, or None for a new object. An unchanged config is not validated again, so a
+    stored setting that is no longer valid does not prevent edits of the object's other fields.
     """
     if old is not None and old.get("config") == spec.get("config"):
         return
@@ -57,21 +69,28 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
             yield Problem(f"Unknown topic config name: {name}; set it in {field}", "spec.config")
             continue
         try:
-            valid |= _checked(kind, {name: text})
+            _validate_settings(kind, {name: text})
         except InvalidTopicConfig as error:
             yield Problem(str(error), "spec.config")
+        else:
+            valid[name] = text
     if len(valid) == len(given):
         # Each setting is valid by itself, so check their combination.
         try:
-            _checked(kind, valid)
+            _validate_settings(kind, valid)
         except InvalidTopicConfig as error:
             yield Problem(str(error), "spec.config")
 
 
-def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
-    """Validate settings without assuming any cluster defaults or the absence of a bucket."""
+def _validate_settings(kind: str, config: Mapping[str, str]) -> None:
+    """Raise InvalidTopicConfig if the settings would be invalid in every cluster.
+
+    A single manifest does not show which defaults it will inherit, or whether the cluster has a bucket. The settings get
+    the benefit of the doubt in both cases, so they are checked as if tiered storage were available.
+    """
     topic_settings = cluster_settings.topic_defaults(config) if kind == CLUSTER else config
-    # Compare local retention with total retention only if both are set.
+    # Local retention must not exceed total retention. If the total is not set here, it comes from a default that is
+    # unknown, so the local value is left out of the combined check and is only parsed.
     checked_alone = dict.fromkeys(
         f"local.retention.{unit}" for unit in ("ms", "bytes") if f"retention.{unit}" not in topic_settings
     )
@@ -82,7 +101,6 @@ def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
     if kind == CLUSTER:
         cluster_only = {name: text for name, text in config.items() if name not in _TOPIC_DEFAULTS}
         cluster_settings.validate(cluster_only, tiering=True)
-    return dict(config)
 
 
 # -- CEL rules ----------------------------------------------------------------------------------------------------------
@@ -93,9 +111,10 @@ def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
 # The API server limits the estimated cost of rules, based on the longest possible value. Kubernetes 1.30 assumes 3 MiB
 # regardless of maxLength, so the rules scan the whole value as rarely as possible.
 
-# Before about Kubernetes 1.33, status updates of an object that predates these rules fail unless the rules themselves
-# accept an unchanged value.
+# Every rule starts with this condition, which accepts a config that the write does not change. An object may be older than
+# the rules and break one. Before about Kubernetes 1.33, even an update of its status would then fail.
 _UNCHANGED = "oldSelf.orValue({}) == self"
+# Tells a plain number from a number with a unit. It looks only at the last character, which costs less than a pattern.
 _ENDS_WITH_DIGIT = "['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c))"
 _NUMBER = "[0-9]+([.][0-9]+)?"
 _FLOAT = "[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?"
@@ -112,10 +131,10 @@ class _Condition(NamedTuple):
 
 def rules(table: Table) -> list[dict[str, str]]:
     """Return the CEL rules for a map of settings: one for the names, and one for each setting's value."""
-    return [_rule_of_names(table), *(_rule_of(config) for config in table.values())]
+    return [_known_names_rule(table), *(_value_rule(config) for config in table.values())]
 
 
-def _rule_of_names(table: Table) -> dict[str, str]:
+def _known_names_rule(table: Table) -> dict[str, str]:
     """Return the rule that rejects an unknown name. Its message suggests the names with the same first four letters."""
     names_by_prefix: dict[str, list[str]] = {}
     for name in table:
@@ -146,7 +165,8 @@ def _cel_map(expressions: Mapping[str, str]) -> str:
     return "{" + ", ".join(f"'{key}': {expression}" for key, expression in expressions.items()) + "}"
 
 
-def _rule_of(config: TopicConfig) -> dict[str, str]:
+def _value_rule(config: TopicConfig) -> dict[str, str]:
+    """Return the rule for one setting. It passes if the config is unchanged, lacks the setting, or has a valid value."""
     is_integer = config.type in (ConfigType.INT, ConfigType.LONG)
     expression, advice = _integer_condition(config) if is_integer else _non_integer_condition(config)
     value = f"string(self['{config.name}']).replace(' ', '')"
@@ -175,6 +195,8 @@ def _integer_condition(config: TopicConfig) -> _Condition:
     in_range = f"{float(minimum)!r} <= n && n <= {float(maximum)!r}"
     if config.also_valid is not None:
         in_range = f"(n == {float(config.also_valid)!r} || {in_range})"
+    # The number is parsed as a double, so that `1e6` is accepted, and must then be whole. `int(n)` fails beyond the range
+    # of 64 bits, which ends just above 9.2e18, so larger numbers skip that test.
     without_unit = _if_matches(
         _FLOAT, f"[double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && {in_range})"
     )
@@ -190,7 +212,7 @@ def _integer_condition(config: TopicConfig) -> _Condition:
 def _duration_expression(*, must_be_positive: bool) -> str:
     """Return a CEL condition that `x` is a duration such as `7d` or `1h30m`."""
     comparison = ">" if must_be_positive else ">="
-    # CEL durations have no days or weeks.
+    # CEL's `duration()` does not know days or weeks, so for those units only the number before the unit is checked.
     days = _if_matches(f"{_NUMBER}[dw]", f"double(x.substring(0, x.size() - 1)) {comparison} 0.0")
     shorter = _if_matches(f"({_NUMBER}(ms|[hms]))+", f"duration(x) {comparison} duration('0s')")
     return f"({days} || {shorter})"
@@ -207,7 +229,11 @@ def _size_expression(in_range: str) -> str:
 
 
 def _if_matches(pattern: str, condition: str) -> str:
-    """Guard a conversion of `x`, because the API server would report its failure instead of the rule's message."""
+    """Return a CEL condition that evaluates `condition` only if `x` matches `pattern`, and is otherwise false.
+
+    A conversion such as `double(x)` fails for malformed text. The API server would then show the conversion's error instead
+    of the rule's helpful message, so every conversion is guarded by a pattern.
+    """
     return f"(x.matches('^{pattern}$') && {condition})"
 
 
@@ -233,12 +259,14 @@ def _non_integer_condition(config: TopicConfig) -> _Condition:
         return _Condition(
             f"x.matches('^(({item})(,({item}))*)?$')", f"a list of {' and '.join(config.choices)}"
         )
+    # The remaining lists are those of throttled replicas: `*`, or pairs such as `0:1,1:2`.
     item = "[0-9]+:[0-9]+"
     return _Condition(f"x.matches('^([*]|{item}(,{item})*)?$')", "* or a list of partition:broker")
 
 
 # -- writing the rules to the CRDs --------------------------------------------------------------------------------------
 
+# The CRDs are not generated as a whole. These two comments enclose the part of a file that is.
 _BEGIN = "# Written by `make manifests` from the broker's tables of settings:"
 _END = "# (end of what is written)"
 _BLOCK = re.compile(rf"(?P<indent> +){re.escape(_BEGIN)}\n.*?{re.escape(_END)}\n", re.DOTALL)

@@ -1,6 +1,17 @@
-"""Loads, validates and defaults manifests from files and directories, and reports each problem with its file and line.
+"""Reads Strandline manifests from files and directories, and reports every mistake with its file and line.
 
-A file that the user names must be a manifest. A directory may contain other files, which are skipped and reported.
+`strandline apply` and `strandline dev` use this module, so that a manifest gets the same checks and defaults without
+Kubernetes as it would get from the API server. The work has three layers:
+
+1. `load_path` finds the YAML and JSON files under a path, and merges their contents.
+2. `load_text` splits one file into manifests, and adds line numbers to their problems.
+3. `validate` checks one manifest against its CustomResourceDefinition, and fills in the defaults.
+
+Invalid content does not stop the loading. The result is a `FolderContent` with the valid documents and all problems, so the
+user can correct everything at once.
+
+A file that the user names must be a manifest. A directory, however, may also hold unrelated files, such as Helm values or
+data. Those are skipped with a message. Objects of other API groups, such as a Deployment, are skipped in both cases.
 """
 
 from __future__ import annotations
@@ -35,18 +46,22 @@ MAX_FILE_BYTES: Final = 32 * 2**20
 MAX_FILES: Final = 50_000
 MAX_ENTRIES: Final = 500_000
 """Maximum number of directory entries to visit, in case the user named the wrong directory."""
-_LONG_BYTES: Final = 2**20
+_LARGE_FILE_BYTES: Final = 2**20
 """Larger files in a directory are parsed only if they mention the API group, because they may be data files."""
-_NEAR_GROUP: Final = 0.8
-"""The similarity from which an API group counts as a misspelling of Strandline's."""
+_MISSPELLED_GROUP_SIMILARITY: Final = 0.8
+"""An API group that is at least this similar to Strandline's, on a scale from 0 to 1, counts as a typing error.
+
+Its manifest is then rejected instead of being skipped.
+"""
 _QUOTE_ADVICE: Final = 'put it in quotes: "'
+"""The words with which a problem's message introduces a quoted value. `_with_typed_value` looks for them."""
 
 _METADATA_FIELDS = (
     "name", "generateName", "namespace", "labels", "annotations", "finalizers", "ownerReferences", "uid",
     "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds",
     "managedFields", "selfLink",
 )  # fmt: skip
-_KINDS: Final = f"{', '.join(USER_KINDS[:-1])} or {USER_KINDS[-1]}"
+_KINDS_IN_WORDS: Final = f"{', '.join(USER_KINDS[:-1])} or {USER_KINDS[-1]}"
 # Strimzi's kinds, with the kind that replaces each.
 _STRIMZI_KINDS: Final = {"Kafka": "Cluster", "KafkaTopic": "Topic", "KafkaUser": "User"}
 # Kafka's rule for topic names.
@@ -88,14 +103,16 @@ class ManifestKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A valid manifest with defaults applied, and its source file.
-
-    `given` has the spec fields that the manifest sets explicitly.
-    """
+    """A valid manifest with defaults applied, and its source file."""
 
     file: str
     object: dict[str, Any]
     given: frozenset[str] = frozenset()
+    """The fields of the spec that the manifest sets itself.
+
+    `object` no longer shows this, because it has the defaults too. Callers need it to leave a stored value alone that the
+    user did not mention.
+    """
 
     @property
     def key(self) -> ManifestKey:
@@ -117,10 +134,15 @@ class FolderContent:
     foreign: list[str] = field(default_factory=list)
     """A message for each file or document that was skipped, because it is not a Strandline object."""
     unclear: set[str] = field(default_factory=set)
-    """Files without any Kubernetes object. An editor may be in the middle of writing them."""
+    """Files in which no Kubernetes object was found.
+
+    An editor may be in the middle of writing such a file, so a caller must not conclude that the objects which the file
+    used to declare were removed.
+    """
     namespaces: dict[str, dict[str, str]] = field(default_factory=dict)
     """The labels of Namespace manifests, by name."""
     _declared: dict[ManifestKey, Document] = field(default_factory=dict)
+    """The first document that `add` has seen for each object, to detect a second declaration."""
 
     @property
     def bad_files(self) -> set[str]:
@@ -155,8 +177,12 @@ class FolderContent:
 def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Return a user's manifest with defaults applied. Raises ManifestError with every problem found.
 
-    `old` is the stored object that the manifest would replace: with it, transition rules are checked too. Neither
-    argument is changed. `status` is dropped, as the API server does for kinds with a status subresource.
+    `old` is the stored object that the manifest would replace. If it is given, the rules about changes are checked too, for
+    example that the number of partitions does not fall. Neither argument is changed. `status` is dropped, as the API server
+    does for kinds with a status subresource.
+
+    The checks run in three stages, and each stage relies on the one before. The kind selects the schema, and the rules
+    about values assume the types that the schema requires. A stage with problems therefore ends the validation.
     """
     name = _object_name(manifest)
     problems = list(_envelope_problems(manifest))
@@ -169,13 +195,15 @@ def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, A
     result: dict[str, Any] = apply_defaults(without_status, schema)
     spec = result.get("spec")
     if kind == "Topic" and isinstance(spec, dict) and spec.get("replicas") is None:
-        # An empty value means unset, as it does for fields with a default.
+        # `apply_defaults` treats an empty field (`replicas:`) as unset only if the field has a default. A Topic's
+        # `replicas` has none, so its null is removed here, or the schema would reject it.
         result["spec"] = {key: value for key, value in spec.items() if key != "replicas"}
     problems += schema_problems(kind, result)
     problems += duplicate_items(result, schema)
     if not problems:
         problems = _value_problems(kind, result, old)
     if problems:
+        # Several missing fields of one mapping yield the same problem, so duplicates are removed.
         raise ManifestError([problem.of(name) for problem in dict.fromkeys(problems)])
     return result
 
@@ -195,6 +223,7 @@ def _value_problems(kind: str, manifest: dict[str, Any], old: Mapping[str, Any] 
 
 
 def _object_name(manifest: Any) -> str:
+    """Return a name for messages, such as `Topic orders`. The manifest has not been checked yet, and may be anything."""
     if not isinstance(manifest, dict):
         return ""
     metadata = manifest.get("metadata")
@@ -213,13 +242,13 @@ def _envelope_problems(manifest: Any) -> Iterator[Problem]:
         yield Problem(f'"{manifest["apiVersion"]}" is not served; use {API_VERSION}', "apiVersion")
     kind = str(manifest.get("kind"))
     if manifest.get("kind") is None:
-        yield Problem(f"missing; add kind: {_KINDS}", "kind")
+        yield Problem(f"missing; add kind: {_KINDS_IN_WORDS}", "kind")
     elif kind in _STRIMZI_KINDS:
         yield Problem(f'"{kind}" is unknown{_conversion_hint(kind)}', "kind")
     elif kind not in definitions():
-        yield Problem(f'"{kind}" is unknown{did_you_mean(kind, USER_KINDS)}; use {_KINDS}', "kind")
+        yield Problem(f'"{kind}" is unknown{did_you_mean(kind, USER_KINDS)}; use {_KINDS_IN_WORDS}', "kind")
     elif kind not in USER_KINDS:
-        yield Problem(f"{kind} is internal to the operator; declare a {_KINDS} instead", "kind")
+        yield Problem(f"{kind} is internal to the operator; declare a {_KINDS_IN_WORDS} instead", "kind")
     yield from _metadata_problems(manifest.get("metadata"), kind)
 
 
@@ -285,9 +314,10 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
     """
     content = FolderContent()
     raw = data.encode() if isinstance(data, str) else data
-    # Removing NUL bytes also finds the group name in UTF-16.
+    # A file that names the API group was meant to be a manifest, so it is never skipped for being large or unparsable.
+    # UTF-16 puts a NUL byte next to each ASCII character, so the search ignores those bytes.
     mentions_group = GROUP.encode() in raw.replace(b"\0", b"")
-    if in_folder and not mentions_group and len(raw) > _LONG_BYTES:
+    if in_folder and not mentions_group and len(raw) > _LARGE_FILE_BYTES:
         content.foreign.append(f"{file}: too large for a manifest, and does not name {GROUP}")
         return content
     if len(raw) > MAX_FILE_BYTES:
@@ -308,9 +338,9 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
         if _is_list(manifest):
             for index, item in enumerate(manifest["items"]):
                 location = _Location(number, f"items[{index}]")
-                _load_one(item, file, content, line_finder, location, in_folder=in_folder)
+                _add_manifest(item, file, content, line_finder, location, in_folder=in_folder)
         elif manifest is not None:
-            _load_one(manifest, file, content, line_finder, _Location(number), in_folder=in_folder)
+            _add_manifest(manifest, file, content, line_finder, _Location(number), in_folder=in_folder)
     if not (content.documents or content.problems or content.foreign or content.namespaces):
         content.unclear.add(file)
     return content
@@ -323,7 +353,7 @@ def _is_list(document: Any) -> bool:
     return document.get("kind") == "List" and isinstance(document.get("items"), list)
 
 
-def _load_one(
+def _add_manifest(
     manifest: Any,
     file: str,
     content: FolderContent,
@@ -356,10 +386,20 @@ def _load_one(
     except ManifestError as error:
         for problem in error.problems:
             line, typed = line_finder.find(location.document, f"{location.path}.{problem.field}")
-            # YAML has turned `no` into false and `010` into 8, but the quotes belong around what the user typed.
-            start, advice, _ = problem.message.partition(_QUOTE_ADVICE)
-            message = f'{start}{advice}{typed}"' if advice and typed is not None else problem.message
+            message = _with_typed_value(problem.message, typed)
             content.problems.append(replace(problem, message=message, file=file, line=line))
+
+
+def _with_typed_value(message: str, typed: str | None) -> str:
+    """Correct the advice to quote a value, so that it shows the text that the user typed, if that text is known.
+
+    Validation sees only parsed values, and YAML has turned `no` into false and `010` into 8. The right advice is to write
+    `"010"`, not `"8"`. A message without such advice is returned unchanged.
+    """
+    start, advice, _ = message.partition(_QUOTE_ADVICE)
+    if advice and typed is not None:
+        return f'{start}{advice}{typed}"'
+    return message
 
 
 def _is_our_group(version: str, kind: object) -> bool:
@@ -369,11 +409,15 @@ def _is_our_group(version: str, kind: object) -> bool:
         return True
     if kind not in USER_KINDS:
         return False
-    return not slash or difflib.SequenceMatcher(None, group, GROUP).ratio() >= _NEAR_GROUP
+    return not slash or difflib.SequenceMatcher(None, group, GROUP).ratio() >= _MISSPELLED_GROUP_SIMILARITY
 
 
 class _LineFinder:
-    """Finds the line numbers of fields for error messages. The text is parsed again on first use."""
+    """Finds the line numbers of fields for error messages.
+
+    Parsed manifests carry no positions, so this class parses the text a second time into YAML nodes, which do. It does so
+    only on first use, because a valid file needs no line numbers.
+    """
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -450,10 +494,12 @@ FileCache = dict[Path, _CachedFile]
 
 
 def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
-    """Load a manifest file, or all manifests under a directory in path order. Hidden files are skipped.
+    """Load a manifest file, or all manifests under a directory in path order. Raises FileNotFoundError.
 
-    If two documents declare the same object, the problem is reported for the later one. `known` caches results between
-    calls, so that only changed files are read again. Raises FileNotFoundError.
+    Hidden files are skipped. If two documents declare the same object, the problem is reported for the later one.
+
+    A caller that polls a directory passes the same dictionary as `known` each time, so that only changed files are read
+    again. This function updates that dictionary in place, and drops the entries of files that are gone.
     """
     content = FolderContent()
     try:
@@ -485,6 +531,7 @@ def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
 
 def _load_file(file: Path, name: str, *, in_folder: bool) -> FolderContent:
     with file.open("rb") as opened:
+        # One byte beyond the limit is enough for `load_text` to see that the file is too large.
         data = opened.read(MAX_FILE_BYTES + 1)
     return load_text(data, name, in_folder=in_folder)
 
@@ -498,7 +545,9 @@ def manifest_files(path: Path) -> list[Path]:
         if path.exists():
             return [path]
         raise FileNotFoundError(f"{path}: no such file or directory")
-    files: dict[tuple[int, int], Path] = {}  # by device and inode
+    # Symlinks can give one file or directory several paths, and can form loops. Files and visited directories are therefore
+    # identified by their device and inode.
+    files: dict[tuple[int, int], Path] = {}
     waiting = [path]
     links: list[Path] = []  # Visited last, so that a directory is reported under its real name.
     visited: set[tuple[int, int]] = set()

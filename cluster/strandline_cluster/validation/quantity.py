@@ -1,6 +1,13 @@
-"""Parses and formats quantities (`100Gi`, `250m`), durations (`1h30m`, `7d`) and timestamps (`2026-01-31T12:00:00Z`).
+"""Parses and formats the sizes, durations and times that appear in manifests, statuses and messages.
 
-Quantities follow k8s.io/apimachinery/pkg/api/resource.Quantity, which is also the basis of CEL's `quantity()`.
+    notation     example                 parser               formatter
+    quantity     100Gi, 250m, 1e3        parse_quantity       size (for people: "100.0 GiB")
+    duration     1h30m, 7d               parse_duration_ms    duration_in_words (for people: "90 minutes")
+    timestamp    2026-01-31T12:00:00Z    parse_time_ms        format_time
+
+A *quantity* is Kubernetes' notation for a number with a decimal or binary suffix. Note that `m` means a thousandth in a
+quantity, but a minute in a duration. Quantities follow k8s.io/apimachinery/pkg/api/resource.Quantity, so that manifests are
+judged here as the API server's validation rules judge them.
 """
 
 from __future__ import annotations
@@ -9,6 +16,7 @@ import re
 from datetime import UTC, datetime
 from fractions import Fraction
 
+# The groups are the sign, the digits, and then either an exponent (`e3`) or a suffix (`Gi`).
 _QUANTITY = re.compile(r"([+-]?)(\d+(?:\.\d*)?|\.\d+)(?:([eE][+-]?\d{1,3})|([numkMGTPE]|[KMGTPE]i))?")
 _SUFFIXES = {
     "n": Fraction(1, 10**9), "u": Fraction(1, 10**6), "m": Fraction(1, 1000), "k": Fraction(10**3),
@@ -19,7 +27,7 @@ _SUFFIXES = {
 
 
 def parse_quantity(text: str) -> Fraction:
-    """Return the value of a quantity. Raises ValueError."""
+    """Return the exact value of a quantity, such as 1536 for `1.5Ki` or 1/4 for `250m`. Raises ValueError."""
     match = _QUANTITY.fullmatch(text)
     if match is None:
         raise ValueError(f'"{text}" is not a quantity; write for example 10Gi or 1.5T')
@@ -30,27 +38,29 @@ def parse_quantity(text: str) -> Fraction:
     return -number if sign == "-" else number
 
 
-_PART = re.compile(r"([0-9]{1,6})(ms|s|m|h|d)")
+# One number with its unit. The duration `1h30m` has two such parts.
+_DURATION_PART = re.compile(r"([0-9]{1,6})(ms|s|m|h|d)")
 _UNIT_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+# The largest unit comes first, and `_unit_for` relies on that order.
 _UNIT_NAMES = {"d": "day", "h": "hour", "m": "minute", "s": "second", "ms": "millisecond"}
-_SIZES = ("KiB", "MiB", "GiB", "TiB", "PiB")
+_SIZE_UNITS = ("KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def format_time(ms: int) -> str:
-    """Return wall-clock milliseconds as RFC 3339 in UTC, whole seconds (Kubernetes' metav1.Time)."""
+    """Format milliseconds since the epoch as Kubernetes formats times: RFC 3339, in UTC, with whole seconds."""
     return datetime.fromtimestamp(ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parse_time_ms(text: str) -> int:
-    """Return RFC 3339 as wall-clock milliseconds. Raises ValueError."""
+    """Return an RFC 3339 timestamp as milliseconds since the epoch. Raises ValueError."""
     return round(datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
 
 
 def parse_duration_ms(text: str) -> int:
-    """Return a duration in milliseconds. Raises ValueError."""
+    """Return a duration such as `7d` or `1h30m` in milliseconds. Each number needs a unit. Raises ValueError."""
     total = 0
     position = 0
-    while match := _PART.match(text, position):
+    while match := _DURATION_PART.match(text, position):
         total += int(match[1]) * _UNIT_MS[match[2]]
         position = match.end()
     if not text or position != len(text):
@@ -59,7 +69,11 @@ def parse_duration_ms(text: str) -> int:
 
 
 def duration_in_words(time_ms: int) -> str:
-    """Return `7 days` or `90 minutes`. A time that would need a count of 1,000 or more is rounded: `about 10 minutes`."""
+    """Describe a duration with a single unit, such as `7 days` or `90 minutes`.
+
+    The text is exact if some unit gives a whole count below 1,000. Otherwise it is rounded and says so. For example,
+    604,800 ms become `about 10 minutes`.
+    """
     unit = _unit_for(time_ms)
     name, unit_ms = _UNIT_NAMES[unit], _UNIT_MS[unit]
     count = round(time_ms / unit_ms)
@@ -80,12 +94,12 @@ def _unit_for(time_ms: int) -> str:
 
 
 def size(count: int) -> str:
-    """Format a byte count with binary units."""
+    """Format a number of bytes for people, such as `512 B` or `1.5 GiB`."""
     if count < 1024:
         return f"{count} B"
     value = float(count)
-    for unit in _SIZES:
+    for unit in _SIZE_UNITS:
         value /= 1024
-        if value < 1024 or unit == _SIZES[-1]:
+        if value < 1024 or unit == _SIZE_UNITS[-1]:
             return f"{value:.1f} {unit}"
     raise AssertionError("the last unit takes everything")

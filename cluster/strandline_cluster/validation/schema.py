@@ -1,11 +1,20 @@
-"""Validates an object against the CustomResourceDefinitions in `crds/`, as the API server does.
+"""Validates an object against the CustomResourceDefinitions (CRDs) in `crds/`, as the Kubernetes API server would.
 
-The order is the same: prune nulls that have a default, apply defaults, then validate. One difference is deliberate: the
-API server drops unknown fields, but this module rejects them, as kubectl does.
+The command line and `strandline dev` must check manifests without an API server. Reading the same CRDs keeps them in
+agreement with it. This module provides the steps, and `manifests.validate` runs them:
 
-The CEL rules (`x-kubernetes-validations`) run last. A rule that mentions `oldSelf` is a transition rule. It runs only
-if the old object has a corresponding value, which is defined for objects, maps and lists of type `map`. With
-`optionalOldSelf` it always runs. An evaluation error rejects the object, as in Kubernetes.
+1. `unknown_fields` finds the fields that the schema lacks. The API server silently drops such fields. This module
+   deliberately rejects them, as kubectl does.
+2. `apply_defaults` fills in the fields that are missing or null and have a default.
+3. `schema_problems` checks types, ranges and patterns. A CRD's *structural schema* is a dialect of JSON Schema, so it is
+   translated and given to the `jsonschema` library. `duplicate_items` adds a check that JSON Schema lacks.
+4. `rule_problems` evaluates the rules in `x-kubernetes-validations`, which are written in the Common Expression Language
+   (CEL). As in Kubernetes, a rule that cannot be evaluated rejects the object.
+
+In a rule, `self` is the value of the field. A *transition rule* also mentions `oldSelf`, the field's value in the object
+that is being replaced, as in `self >= oldSelf`. Such a rule runs only if there is an old value, unless it sets
+`optionalOldSelf`. An item of a list has an old value only in a *`map` list*, whose items are identified by key fields such
+as a name, and not by their position.
 
 Source: k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel.
 """
@@ -52,10 +61,16 @@ USER_KINDS = tuple(kind for kind, info in KINDS.items() if info.declared)
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A validation error in a manifest. `message` includes the next step."""
+    """A validation error in a manifest.
+
+    A check fills in `message` and `field`. Its callers add the object, the file and the line as far as they know them, and
+    the parts that stay empty are left out of the text.
+    """
 
     message: str
+    """What is wrong, and what the user should do about it."""
     field: str = ""
+    """The path of the field, such as `spec.listeners[0].port`."""
     object_name: str = ""
     file: str = ""
     line: int = 0
@@ -77,7 +92,11 @@ class Problem:
 
 
 def visible(text: str) -> str:
-    """Escape invisible characters and terminal control characters."""
+    """Escape invisible characters and terminal control characters, except newlines.
+
+    Messages quote the user's files. A character that cannot be seen would make such a message baffling, and a control
+    character could alter the terminal.
+    """
     return "".join(map(_visible_character, text))
 
 
@@ -128,6 +147,7 @@ class Definition:
 def definitions_directory() -> Path:
     """Return the directory with the CRDs. Raises FileNotFoundError if the installation lacks them."""
     package = Path(__file__).resolve().parent.parent
+    # An installed package contains the CRDs. In a source checkout, they are at the top of the repository.
     for candidate in (package / "crds", package.parent.parent / "crds"):
         if (candidate / "topics.yaml").is_file():
             return candidate
@@ -179,7 +199,7 @@ def _object_with_defaults(value: dict[str, Any], schema: Schema) -> dict[str, An
     for key, item in value.items():
         if key in properties:
             if item is None and "default" in properties[key]:
-                continue
+                continue  # A null counts as unset, so the loop below supplies the default.
             result[key] = apply_defaults(item, properties[key])
         else:
             result[key] = apply_defaults(item, extra) if isinstance(extra, Mapping) else item
@@ -194,7 +214,8 @@ def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Probl
     if isinstance(value, dict):
         properties: Schema = schema.get("properties", {})
         extra = schema.get("additionalProperties")
-        # The API server defines `metadata`. The CRD's schema only restricts the name.
+        # Two schemas do not list all valid fields. That of `metadata` only restricts the name, because the API server
+        # defines the rest. A schema with neither `properties` nor `additionalProperties` leaves the content open.
         if path == "metadata" or (not properties and extra is None):
             return
         for key, item in value.items():
@@ -214,12 +235,17 @@ _DEFAULT_FACTOR_HINT = "; set replicas on each Topic, or default.replication.fac
 
 
 def _field_hint(key: str, properties: Schema, path: str) -> str:
-    """Return advice for an unknown field. Wrong indentation is likelier than a similar name."""
+    """Return advice for the unknown field `key`, to be appended to the message. `properties` are its valid siblings.
+
+    The likeliest cause is tried first: Kafka's term "replication factor" for `replicas`, then a field that is indented one
+    level too little, then a misspelling. If none fits, the advice lists the valid fields.
+    """
     if "replicas" in properties and re.fullmatch(r"replication[-._]?factor", key.lower()):
         return " (did you mean replicas?)" if "partitions" in properties else _DEFAULT_FACTOR_HINT
     parents = [
         name for name, child in properties.items() if name != "status" and key in child.get("properties", {})
     ]
+    # A name with dots, such as `retention.ms`, is a Kafka setting.
     if re.fullmatch(r"[a-z]+(\.[a-z]+)+", key) and "config" in properties:
         parents = ["config"]
     if len(parents) == 1:
@@ -281,7 +307,7 @@ def schema_problems(kind: str, value: Any) -> Iterator[Problem]:
 
 def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema) -> Problem:
     """Return the problem of a value that violates a JSON Schema keyword. `expected` is the keyword's value."""
-    shown = _shown(value)
+    shown = _value_for_message(value)
     match keyword:
         case "type":
             return Problem(_explain_type(expected, value), path)
@@ -319,10 +345,11 @@ def _explain_type(expected: Any, value: Any) -> str:
         return f"must be {wanted}; remove the quotes: {value.strip()}"
     if value is None:
         return f"must be {wanted}, not empty; give a value or remove the field"
-    return f"must be {wanted}, not {_shown(value)}"
+    return f"must be {wanted}, not {_value_for_message(value)}"
 
 
-def _shown(value: Any) -> str:
+def _value_for_message(value: Any) -> str:
+    """Return a value as a message quotes it, shortened to 80 characters."""
     text = f'"{value}"' if isinstance(value, str) else repr(value)
     return text if len(text) <= 80 else text[:77] + "..."
 
@@ -337,7 +364,7 @@ def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = ""
         has_old = old is not _ABSENT
         context = _context({"self": value, "oldSelf": old} if has_old else {"self": value})
         for rule in rules:
-            yield from _check(rule, context, path, has_old=has_old)
+            yield from _broken_rule_problems(rule, context, path, has_old=has_old)
     if isinstance(value, dict):
         old_map = old if isinstance(old, dict) else {}
         properties: Schema = schema.get("properties", {})
@@ -347,26 +374,32 @@ def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = ""
             if isinstance(child, Mapping):
                 yield from rule_problems(item, child, old_map.get(key, _ABSENT), child_path(path, key))
     elif isinstance(value, list) and "items" in schema:
-        old_items = _correlate(old, schema)
+        old_items = _old_items_by_key(old, schema)
         for index, item in enumerate(value):
             old_item = old_items.get(_list_key(item, schema), _ABSENT)
             yield from rule_problems(item, schema["items"], old_item, child_path(path, index))
 
 
-def _correlate(old: Any, schema: Schema) -> dict[tuple[Any, ...], Any]:
-    """Return the items of the old list by key. Only the items of a `map` list correspond to new items."""
+def _old_items_by_key(old: Any, schema: Schema) -> dict[tuple[Any, ...], Any]:
+    """Index the items of the old list by key, so that each new item can find its `oldSelf`.
+
+    The result is empty unless the list is a `map` list, because the items of other lists have no identity.
+    """
     if not isinstance(old, list) or schema.get("x-kubernetes-list-type") != "map":
         return {}
     return {_list_key(item, schema): item for item in old}
 
 
 def _list_key(item: Any, schema: Schema) -> tuple[Any, ...]:
+    """Return the values of the key fields that identify an item of a `map` list."""
     if not isinstance(item, dict):
         return ()
     return tuple(item.get(key) for key in schema.get("x-kubernetes-list-map-keys", ()))
 
 
-def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -> Iterator[Problem]:
+def _broken_rule_problems(
+    rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool
+) -> Iterator[Problem]:
     """Yield a problem if a CEL rule is broken or cannot be evaluated."""
     expression = rule["rule"]
     if rule.get("optionalOldSelf"):
@@ -386,12 +419,19 @@ def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -
 
 @cache
 def with_optional(expression: str, *, has_value: bool) -> str:
-    """Rewrite a rule with `optionalOldSelf`, so that `oldSelf` becomes a CEL optional with or without a value."""
+    """Rewrite a rule that sets `optionalOldSelf`, so that it can be evaluated with plain values.
+
+    Such a rule expects `oldSelf` to be a CEL optional, and calls methods such as `orValue` on it. Each `oldSelf` is
+    therefore replaced with an expression that builds the optional. `has_value` says whether there is an old value.
+    """
     return _OLD_SELF.sub("optional.of(oldSelf)" if has_value else "optional.none()", expression)
 
 
 def evaluate(expression: str, bindings: Mapping[str, Any]) -> Any:
-    """Return the value of a CEL expression. Raises EVALUATION_ERRORS, ValueError for syntax."""
+    """Return the value of a CEL expression, given its variables in `bindings`.
+
+    Raises ValueError if the syntax is invalid, and one of `EVALUATION_ERRORS` if the evaluation fails.
+    """
     return _compiled(expression).execute(_context(bindings))
 
 
@@ -413,13 +453,13 @@ def _compiled(expression: str) -> Any:
     return cel.compile(expression.replace(".__namespace__", ".namespace"))
 
 
-def _quantity(text: str) -> str:
+def _checked_quantity(text: str) -> str:
     """Implement CEL's `quantity()`. Raises ValueError if the text is not a quantity."""
     parse_quantity(text)
     return text
 
 
-def _compare(left: str, right: str) -> int:
+def _compare_quantities(left: str, right: str) -> int:
     left_value, right_value = parse_quantity(left), parse_quantity(right)
     return (left_value > right_value) - (left_value < right_value)
 
@@ -440,7 +480,7 @@ _KUBERNETES_FUNCTIONS: dict[str, Callable[..., Any]] = {
     "substring": lambda text, start, end: text[start:end],
     "trim": str.strip,
     "sum": sum,
-    "quantity": _quantity,
+    "quantity": _checked_quantity,
     "isQuantity": _is_quantity,
-    "compareTo": _compare,
+    "compareTo": _compare_quantities,
 }
