@@ -1,10 +1,24 @@
-"""The results of decisions: writes to the cluster store, and notices for users.
+"""What the controller's decisions produce: descriptions of writes to the cluster store, and notices for users.
 
-Every write carries the UID and the fields that it was decided from, so it is harmless if it is applied late, twice, or by
-two controllers. Notices are sent only after their write succeeds, because decisions repeat.
+The functions that decide what to do perform no I/O. They return *actions* (`Create`, `Patch` and `Delete`), and the
+*writer* applies those afterwards. One cycle of reading the state, deciding and writing is a *pass*.
 
-The *owner* of a write is a key in the work queue, usually that of a Topic. The queue orders the owner's writes, and delays
-them after a failure. A write without an owner belongs to the Cluster.
+The state may change between a decision and its write. A patch or a deletion therefore carries the object's UID and the
+values that the decision relied on, and the store rejects it if they differ. That makes an action harmless if it is applied
+late, twice, or by two controllers.
+
+Some decisions rely on the absence of other objects, which no such test can express. The controller learns of objects
+through watches, and a watch may lag. Such an action therefore asks the writer to confirm the absence first with a
+*consistent list*, a read that reflects all completed writes.
+
+All actions have these fields:
+
+- `priority` orders the actions of a pass.
+- `notices` are sent once the write has succeeded. Every pass repeats a decision until then, so sending them earlier would
+  repeat them too.
+- `owner` is a key in the controller's work queue, usually that of a Topic. The queue orders the writes of one owner and
+  delays them after a failure, so one failing Topic does not delay the others. None means that the write belongs to the
+  Cluster.
 """
 
 from __future__ import annotations
@@ -22,7 +36,8 @@ class Priority(IntEnum):
 
     ELECTION = 0  # first, because clients wait for elections
     CHANGE = 1
-    RECORD_PURGE = 2  # before anything is deleted
+    # Recording in the ClusterState that a topic is purged must precede the removal of the topic's objects.
+    RECORD_PURGE = 2
     REMOVE = 3
     STATUS = 4
 
@@ -31,6 +46,7 @@ class Priority(IntEnum):
 class Notice:
     """A message for users: a Kubernetes Event, or a line of `strandline dev`."""
 
+    # `kind` and `name` identify the object that the message is about.
     kind: str
     name: str
     reason: str
@@ -47,7 +63,8 @@ class Create:
     kind: str
     object: Object
     priority: Priority = Priority.CHANGE
-    # The decision relies on the topic name being free, so the writer confirms that with a consistent list.
+    # Set if the decision relies on no other topic having this topic's name. The writer confirms that with a consistent
+    # list.
     needs_fresh_list: bool = False
     notices: tuple[Notice, ...] = ()
     owner: Key | None = None
@@ -72,12 +89,14 @@ class Patch:
     subresource: Literal["status"] | None = None
     priority: Priority = Priority.CHANGE
     notices: tuple[Notice, ...] = ()
-    # The decision relies on these brokers having no replicas, so the writer confirms that with a consistent list.
+    # The ids of brokers that the decision believes to have no replicas. The writer confirms that with a consistent list,
+    # and skips the patch if a partition is assigned to one of them.
     unless_assigned: frozenset[int] = frozenset()
     owner: Key | None = None
     # The namespace of a tenant's Topic. Everything else is written in the Cluster's namespace, for which this is empty.
     namespace: str = ""
-    # The decision relies on this deleted Topic having no heir, so the writer confirms that with a consistent list.
+    # A deleted Topic that the decision believes to have no *heir*: another declared Topic that would take its topic over.
+    # The writer confirms that with a consistent list, and skips the patch if there is one.
     unless_heir_of: Topic | None = None
     # The patch may be written during a hold even if it is destructive. See `permit_during_hold`.
     is_permitted_during_hold: bool = False
@@ -99,7 +118,11 @@ class Delete:
 
 
 class StatusWrite(NamedTuple):
-    """A status that differs from the stored one. If a condition `flips`, the write is not rate-limited."""
+    """The write of a status that differs from the stored one.
+
+    Status writes are rate-limited, because a status has numbers that change all the time. `flips` means that a condition
+    changes its value, for example that `Ready` becomes False. Users must see that at once, so such a write is exempt.
+    """
 
     patch: Patch
     flips: bool
@@ -109,7 +132,11 @@ Action = Create | Patch | Delete
 
 
 def permit_during_hold(action: Patch | Delete) -> Patch | Delete:
-    """Return a copy of a destructive action that the writer accepts during a hold (`rollback.hold_guard`).
+    """Return a copy of a destructive action that the writer accepts even during a hold.
+
+    A *hold* follows the recovery from a store that was restored from a backup. The Cluster, Topics and Users may then still
+    be outdated, and following them could delete data. As a safety net, the writer rejects every destructive action that
+    does not have this permission (`rollback.hold_guard`).
 
     Permit an action only if an outdated Cluster, Topic or User cannot be its cause, and give the reason in a comment.
     """

@@ -1,12 +1,25 @@
-"""Turns a `World` into actions. Pure, level-triggered, and safe to repeat.
+"""The controller's top-level decision, which turns a snapshot of the cluster (`World`) into writes to the store.
 
-Unfinished work is visible in the objects, so the next decision continues it. Two controllers that observe the same world
-decide the same, and the tests in each write let only one of them succeed.
+In each *pass*, the control loop builds a `World`, calls `decide`, and applies the actions in the resulting `Decision`.
+`decide` performs no I/O and looks only at the current state, never at the events that led to it. Unfinished work is visible
+in the stored objects, so the next pass continues it, even in another process. Two controllers that see the same world
+decide the same, and the preconditions of each write let only one of them succeed.
 
-A cluster can have thousands of topics, so a decision is usually *incremental*. Given the `cache` of the previous decision,
-`decide` *examines* only the topics that have changed or are *pending*, which means that they wait for something. The
-results for all other topics come from the cache. If an input that all topics share changes (`_shared_inputs`), all topics
-are examined. Either way, the result must equal that of a decision without a cache.
+The rules themselves are in other modules. This module calls them in the following order:
+
+1. A recovery from an outdated store, or else elections for partitions that lost a broker. If either has work, the rest
+   waits for a later pass.
+2. The ClusterState, and topics whose PartitionSets have disappeared (*losses*).
+3. The Topics, and then the internal topics.
+4. Scaling, reassignments and preferred leaders, and the suspension of the cluster.
+5. Purges of deleted topics, and the grace period that delays a shorter retention.
+6. The Cluster's status, which reports the problems that the other steps found.
+
+A cluster can have thousands of topics, so a decision is usually *incremental*. Each decision leaves its results for each
+topic in a `DecisionCache`. The next one *examines* (decides about) only the topics that have changed or that are *pending*,
+which means that they wait for something. It copies the other results from the cache. If an input that affects every topic
+changes, such as the set of live brokers, all topics are examined (`_shared_inputs`). Either way, the result must equal that
+of a decision without a cache, and the control loop checks that periodically.
 """
 
 from __future__ import annotations
@@ -76,10 +89,12 @@ from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, W
 logger = logging.getLogger(__name__)
 
 K = TypeVar("K")
-# These problems end by themselves, so the controller is not quiet while a Topic has one.
-_TRANSIENT = {Reason.CREATING, Reason.WAITING_FOR_BROKERS, Reason.RESTORING}
-# These problems depend only on the topic's own objects and the shared inputs, so they need no polling.
-_STABLE = {
+# These problems of a Topic end without a user's help. The controller has something to wait for while a Topic has one, so
+# the decision is not `quiet`.
+_SELF_RESOLVING_REASONS = {Reason.CREATING, Reason.WAITING_FOR_BROKERS, Reason.RESTORING}
+# These problems depend only on the topic's own objects and on the shared inputs. A change of either causes the topic to be
+# examined anyway, so a topic that has only such problems need not stay pending.
+_CACHEABLE_REASONS = {
     Reason.INVALID_CONFIG,
     Reason.RESOURCE_CONFLICT,
     Reason.NOT_SUPPORTED,
@@ -92,24 +107,31 @@ _STABLE = {
     Reason.TENANCY_SUSPENDED,
     Reason.RESTORING,
     Reason.RECOVERY_HELD,
-    Reason.RETENTION_PENDING,  # `_select_topics` checks the deadline and the disks.
+    Reason.RETENTION_PENDING,  # This also depends on the time and on full disks, which `_waiting_topics` checks.
 }
 
 
 @dataclass(slots=True)
 class DecisionCache:
-    """What a decision passes to the next one, by topic name. A decision changes only its own copy."""
+    """The results that one decision passes to the next, so that unchanged topics need not be examined again.
 
-    # The world of the decision, and its `_shared_inputs`.
+    Topics are identified by their Kafka names unless a field says otherwise. Each decision fills a new cache and leaves the
+    previous one unchanged.
+    """
+
+    # The world of the decision and its `_shared_inputs`. The next decision compares its own with these to find what has
+    # changed. None before the first decision.
     world: World | None = None
     shared_inputs: object = None
     # Topics to examine again even if nothing changes.
     pending: set[str] = field(default_factory=set)
     # Topics whose statuses were not computed, because of `World.defer_topic_statuses`.
     deferred: set[str] = field(default_factory=set)
-    # Topics above a tenant's limit. They are examined again when the visible or hidden usage of a tenant falls.
+    # Topics that were rejected because their tenant has too many topics or partitions. The deletion of another topic can
+    # make room, so they are examined again when any tenant's usage falls.
     over_limit: set[str] = field(default_factory=set)
-    # The inventory's usage by namespace at the time of the decision.
+    # Copies of `Inventory.usage` and `Inventory.hidden_usage`. The inventory changes in place, so `world` cannot show the
+    # old numbers.
     usage: dict[str, Usage] = field(default_factory=dict)
     hidden_usage: dict[str, Usage] = field(default_factory=dict)
     # Topics that keep records beyond their tenant's retention limits.
@@ -118,20 +140,24 @@ class DecisionCache:
     retained: set[str] = field(default_factory=set)
     # The topics that have lost partitions. They are examined in every decision.
     losses: dict[str, lost_topics.Loss] = field(default_factory=dict)
-    # The shorter retentions that wait for the grace period.
+    # Topics whose retention was shortened. That deletes records, so the change first waits for a grace period.
     delays: dict[str, Delay] = field(default_factory=dict)
-    # Topics whose approved retention is not stored yet.
+    # Topics whose shorter retention a user has approved, but which is not stored yet. The approval must be kept until it
+    # is.
     approved: set[str] = field(default_factory=set)
-    # During a hold, what its end would do to each topic that differs.
+    # The *hold* after a recovery keeps possibly outdated Topics from being applied. For each topic that would change when
+    # the hold ends, this has descriptions of those changes.
     held: dict[str, list[str]] = field(default_factory=dict)
     # Topics with a partition that is not led by its preferred replica.
     imbalanced: set[str] = field(default_factory=set)
-    # The replication factors that topics are moving to, by topic id, and those ids by name.
+    # The replication factors that topics are moving to, by topic id.
     factors: dict[UUID, int] = field(default_factory=dict)
+    # The topic id of each entry in `factors`, by name, so that the entry can be removed when the name is examined again.
     ids: dict[str, UUID] = field(default_factory=dict)
     # The replication factors that internal topics are moving to, by topic id.
     internal_factors: Mapping[UUID, int] = field(default_factory=dict)
-    # The statuses of Topics that differ from the stored ones.
+    # The statuses of Topics that differ from the stored ones. Status writes are rate-limited, so every decision offers
+    # these again until they are stored.
     unwritten: dict[str, list[StatusWrite]] = field(default_factory=dict)
     # The partition counts of all topics, for the Cluster's status.
     tally: Tally = field(default_factory=Tally)
@@ -139,29 +165,41 @@ class DecisionCache:
 
 @dataclass(slots=True)
 class Decision:
-    """`actions` are applied now, `statuses` when their rate limit allows, and `later` when nothing else is left to do."""
+    """What the control loop should write in this pass, and when it should decide again."""
 
+    # The writes to apply now.
     actions: list[Action] = field(default_factory=list)
+    # The status writes, which are applied when their rate limit allows.
     statuses: list[StatusWrite] = field(default_factory=list)
+    # Writes that are not urgent, namely those for internal topics. They are applied when nothing else is left to do.
     later: list[Action] = field(default_factory=list)
-    # There is nothing to do or to wait for.
+    # Whether the cluster has converged, so that the controller has nothing to do or to wait for.
     quiet: bool = True
-    # The wall-clock time at which the decision changes by itself: the end of a grace period, or a plan's next move.
+    # The wall-clock time at which the result would differ even if no object changed, such as the end of a grace period. The
+    # loop decides again at that time. None if there is no such time.
     wake_at_ms: int | None = None
-    # Leaderships return to preferred replicas.
+    # Whether `actions` return leaderships to their preferred replicas. The loop then pauses before the next batch.
     returned: bool = False
-    # A deleted topic is purged before its grace period ends.
+    # Whether `actions` purge a deleted topic before its grace period ends, to free a full disk. The loop then waits a while
+    # before it allows another early purge.
     purges_early: bool = False
-    # A Rebalance that needs a plan, and the replication factors that the plan must assume.
+    # A Rebalance that has no plan yet. Planning can be slow and must not delay elections, so the caller does it separately.
     unplanned: Rebalance | None = None
+    # The replication factors that topics are moving to, by topic id. A plan must assume them.
     factors: Mapping[UUID, int] = field(default_factory=dict)
+    # The value to pass to the next call of `decide`.
     cache: DecisionCache = field(default_factory=DecisionCache, compare=False, repr=False)
 
 
 def decide(world: World, previous: DecisionCache | None = None) -> Decision:
-    """Return what to do, and change neither argument. `world.inventory.changed` must cover all changes since `previous`."""
+    """Return what the controller should do about `world`. Neither argument is changed.
+
+    `previous` is the `cache` of the last decision, or None to examine all topics. If it is given, `world.inventory.changed`
+    must name every topic whose objects have changed since that decision, or the result is stale.
+    """
     if is_recovering(world):
         return Decision(decide_recovery(world), recovery_statuses(world), quiet=False)
+    # A hold or a suspension limits what may be done. Both adjust the world, so the steps below see the restricted inputs.
     world = suspension.restrict(hold.restrict(world))
     has_elections = not world.suspension.is_stopped
     names, cache = _select_topics(world, previous or DecisionCache())
@@ -171,12 +209,13 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     if has_elections:
         urgent_elections = decide_urgent(world, filter(world.is_replicated, examined))
         if urgent_elections:
+            # The selected topics were not examined in this pass, so the next one must do it.
             cache.pending = names
             return Decision(actions=[*urgent_elections], quiet=False, cache=cache)
     if lost_topics.is_write_back_due(world):
         return Decision([begin_recovery(world, LostPhase.FREEZING)], quiet=False)
 
-    decision = Decision(_decide_state(world), cache=cache)
+    decision = Decision(_decide_cluster_state(world), cache=cache)
     placer = Placer(world)
     _decide_losses(world, names, decision)
     decision.actions += tenants.record_grants(world)
@@ -203,6 +242,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
 
     purges, decision.purges_early = decide_purges(world, examined, placer)
     decision.actions += purges
+    # A purged topic stays pending until its PartitionSets have been deleted.
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
     period = decide_period(world, cache.delays, uses_approval=bool(cache.approved))
     decision.actions += period.actions
@@ -238,10 +278,10 @@ def _purge_times_ms(world: World) -> list[int]:
 
 
 def _update_tally(world: World, names: set[str], decision: Decision) -> None:
-    """Count the partitions and the sizes of the examined topics again."""
+    """Replace the examined topics' partition counts and sizes in the totals for the Cluster's status."""
     tally = decision.cache.tally
     for name in names:
-        served = _served(world, world.inventory.sets_named(name))
+        served = _visible_topics(world, world.inventory.sets_named(name))
         tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
 
@@ -252,7 +292,7 @@ def _wake_no_later_than(decision: Decision, at_ms: int) -> None:
 
 
 def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], DecisionCache]:
-    """Return the names of the topics to examine, and the cache for this decision to update."""
+    """Return the names of the topics to examine, and a new cache that has the results of all other topics."""
     cache = DecisionCache(world, _shared_inputs(world))
     cache.usage = dict(world.inventory.usage)
     cache.hidden_usage = dict(world.inventory.hidden_usage)
@@ -261,6 +301,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
     else:
         names = _changed_topics(previous.world, world) | _waiting_topics(world, previous)
         _copy_results(previous, cache, examined_names=names)
+    # A topic that is examined while statuses are deferred gets no status, so it is examined again once they are allowed.
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
@@ -374,26 +415,34 @@ def _forget_results(cache: DecisionCache, name: str) -> None:
 
 
 def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
-    """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
+    """Decide about one Topic, and add its actions, its status and its cache entries to `decision`.
+
+    Return whether the Topic is *idle*, which means that it needs nothing until an input changes. The caller keeps every
+    other Topic pending.
+    """
     cache = decision.cache
-    outcome = _decide_guarded(world, topic, placer)
-    _follow_retention(world, topic, outcome, cache)
+    outcome = _decide_topic_or_report_error(world, topic, placer)
+    _add_retention_results(world, topic, outcome, cache)
     outcome.actions = [topic_hold.permit_if_current(world, topic, action) for action in outcome.actions]
     outcome.actions = [tenants.qualify(action, topic) for action in outcome.actions]
     outcome.problems += _rejections(world, outcome.actions)
 
     owner_key = Key(TOPIC, topic.meta.namespace, topic.name)
     decision.actions += (replace(action, owner=owner_key) for action in outcome.actions)
-    if any(problem.reason in _TRANSIENT for problem in outcome.problems):
+    if any(problem.reason in _SELF_RESOLVING_REASONS for problem in outcome.problems):
         decision.quiet = False
     if outcome.wake_at_ms is not None:
         _wake_no_later_than(decision, outcome.wake_at_ms)
     elif topic.deleting:
-        # A status write would only delay the deletion. Other finalizers may hold the object indefinitely.
+        # A Topic that is being deleted gets no status, because that write would only delay the deletion. It stays pending
+        # until it is gone. The exception is a tenant's Topic from which the operator has removed its finalizer, because
+        # other finalizers may hold that object indefinitely.
         return topic.is_foreign and TOPIC_FINALIZER not in topic.meta.finalizers
 
-    is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
-    sets = world.live_sets(topic.topic_name) if is_owner else None
+    # Several Topics can name one topic. Only the one that manages it sets its replication factor and reports its
+    # partitions.
+    is_managing = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
+    sets = world.live_sets(topic.topic_name) if is_managing else None
     if sets is not None and outcome.factor is not None and not outcome.actions:
         cache.factors[sets.topic_id] = outcome.factor
         cache.ids[topic.topic_name] = sets.topic_id
@@ -407,7 +456,8 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     if write is None:
         return is_idle
     cache.unwritten.setdefault(topic.topic_name, []).append(write)
-    # A flipped condition contains the current time, so it cannot be cached.
+    # A condition that changes its value records the time of the change. A cached write would have an outdated time, so the
+    # Topic stays pending and its status is computed again.
     return is_idle and not write.flips
 
 
@@ -415,14 +465,16 @@ def _is_idle(topic: Topic, sets: TopicSets | None, outcome: Outcome, placer: Pla
     """Return whether a Topic has no actions, and only problems that last until one of its inputs changes."""
     if outcome.actions:
         return False
-    # A topic that is to grow competes with other topics for the partition limit.
+    # A topic that waits for more partitions may get them when another topic frees part of the cluster's partition limit.
+    # None of its own inputs changes in that case, so it must stay pending, whatever its problem is.
     is_growing = sets is not None and topic.partitions > sets.partition_count
     for problem in outcome.problems:
         if problem.reason is Reason.TENANT_LIMIT_EXCEEDED:
-            # If this pass has admitted other partitions of tenants, the rejection may depend on a creation that fails.
+            # This pass has already counted other new partitions toward the tenants' limits. Their creation may still fail,
+            # and this Topic might then fit, so the rejection cannot be cached.
             if placer.tenant_usage:
                 return False
-        elif is_growing or problem.reason not in _STABLE:
+        elif is_growing or problem.reason not in _CACHEABLE_REASONS:
             return False
     return True
 
@@ -436,6 +488,8 @@ def _topic_status_write(
     except Exception as error:
         logger.exception("cannot compute the status of Topic %s", topic.name)
         status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
+    # The API server drops the fields that an outdated CRD lacks. If they stayed in the status, it would differ from the
+    # stored one forever, and would be written again and again.
     status = world.crd_gaps.storable_status(TOPIC, status)
     if status == topic.status:
         return None
@@ -447,7 +501,7 @@ def _topic_status_write(
     return StatusWrite(patch, flipped(topic.status, status))
 
 
-def _follow_retention(world: World, topic: Topic, outcome: Outcome, cache: DecisionCache) -> None:
+def _add_retention_results(world: World, topic: Topic, outcome: Outcome, cache: DecisionCache) -> None:
     """Add the writes of the retention grace period to a Topic's outcome, and cache what the Cluster's decision needs."""
     retention = outcome.retention
     outcome.actions = with_retention_writes(world, topic, retention, outcome.actions)
@@ -460,7 +514,10 @@ def _follow_retention(world: World, topic: Topic, outcome: Outcome, cache: Decis
 
 
 def _decide_hold(world: World, names: set[str], decision: Decision) -> Sequence[Problem]:
-    """Add the end of the hold to the decision, or return why the hold continues."""
+    """Compare the examined Topics with the recovered state, and end the hold if nothing prevents that.
+
+    Return the problems that explain why the hold continues. The differences of the other topics come from the cache.
+    """
     changes_by_topic = decision.cache.held
     is_rewriting = False
     for name in names:
@@ -481,7 +538,11 @@ def _decide_hold(world: World, names: set[str], decision: Decision) -> Sequence[
 
 
 def _awaits_rewrite(world: World, name: str) -> bool:
-    """Return whether the end of the hold must wait for the rewrite of a Topic. A rejected rewrite does not block it."""
+    """Return whether the hold must continue until this topic's Topic has been rewritten.
+
+    A Topic that a Kafka client created has no manifest from which a user could update it, so the controller rewrites it
+    from the recovered PartitionSets. If the store rejects that write, the hold does not wait for it.
+    """
     topic = world.owner(name)
     if topic is None or not topic_hold.needs_rewrite(world, topic):
         return False
@@ -491,7 +552,11 @@ def _awaits_rewrite(world: World, name: str) -> bool:
 def _decide_partitions(
     world: World, names: set[str], placer: Placer, decision: Decision, goals: Goals
 ) -> None:
-    """Add the changes of leaders and replicas to the decision."""
+    """Add the changes of leaders and replicas to the decision.
+
+    Besides the topics in `names`, this examines the topics that a Rebalance wants to move (`goals`). While leaderships may
+    return to their preferred replicas, it also examines the topics that have such a leadership.
+    """
     cache = decision.cache
     examined_names = names | {topic_name for topic_name, _partition in goals}
     if world.returning:
@@ -510,7 +575,12 @@ def _decide_partitions(
 
 
 def _shared_inputs(world: World) -> object:
-    """Return the inputs of every topic's decision. The rest of a world concerns the Cluster or single topics."""
+    """Return a value that changes whenever an input changes on which the decision about any topic may depend.
+
+    The value is only compared with that of the previous decision, so its structure has no meaning. An input that topics
+    depend on must appear either here or in `_changed_topics` or `_waiting_topics`. Otherwise incremental decisions miss its
+    changes.
+    """
     cluster, state = world.cluster, world.state
     if cluster is not None:
         # A write of the Cluster's status must not cause all topics to be examined.
@@ -535,7 +605,7 @@ def _shared_inputs(world: World) -> object:
     )
 
 
-def _served(world: World, topics: Iterable[TopicSets]) -> list[TopicSets]:
+def _visible_topics(world: World, topics: Iterable[TopicSets]) -> list[TopicSets]:
     """Return the topics that clients can see."""
     return [sets for sets in topics if not sets.deleting and sets.topic_id not in world.purged]
 
@@ -547,8 +617,12 @@ def _changed_keys(old: Mapping[K, object], new: Mapping[K, object]) -> set[K]:
     return {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
 
 
-def _decide_state(world: World) -> list[Action]:
-    """Create the ClusterState. It holds the cluster id, which survives a recreation of the Cluster object."""
+def _decide_cluster_state(world: World) -> list[Action]:
+    """Return the writes that create the ClusterState, give it a missing cluster id, or cancel its restore.
+
+    The cluster id starts as the UID of the first Cluster object. It is kept in the ClusterState, so that it survives if the
+    Cluster object is deleted and created again.
+    """
     if world.cluster is None or first_start_obstacle(world) is not None:
         return []
     cluster_id = str(world.cluster.status.get("clusterId") or world.cluster.uid)
@@ -576,12 +650,12 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
     return []
 
 
-def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
+def _decide_topic_or_report_error(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
     try:
         outcome = topic_hold.decide_held(world, topic)
         if outcome is None:
-            outcome = _decide_waiting(world, topic)
+            outcome = _decide_if_paused_or_restoring(world, topic)
         if outcome is None:
             outcome = decide_topic(world, topic, placer)
     except Exception as error:
@@ -590,8 +664,8 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
     return outcome
 
 
-def _decide_waiting(world: World, topic: Topic) -> Outcome | None:
-    """Return the decision about a Topic that is paused or waits for a restore from the bucket."""
+def _decide_if_paused_or_restoring(world: World, topic: Topic) -> Outcome | None:
+    """Return the outcome for a Topic that is paused or waits for a restore from the bucket, and otherwise None."""
     if is_paused(topic.meta) and not topic.deleting and tenants.admission_problem(world, topic) is None:
         exists = world.live_sets(topic.topic_name) is not None
         message = (
@@ -631,7 +705,7 @@ def _decide_cluster_status(
     if world.tenancy.tenants:
         status["tenants"] = tenants.tenant_statuses(world)
     # Internal topics are left out of the totals, but their problems are reported.
-    for sets in _served(world, _sets_named(world, INTERNAL_TOPICS)):
+    for sets in _visible_topics(world, _sets_named(world, INTERNAL_TOPICS)):
         status["topics"] -= 1
         status["partitions"] -= sets.partition_count
     lost_topics.add_to_totals(world, cache.losses.values(), status)

@@ -1,10 +1,22 @@
-"""The input of a decision, as one frozen value. Nothing here reads a clock.
+"""Everything that the controller knows about one Cluster at one moment, as the input of a decision.
 
-A topic is stored in one or more PartitionSets, called its *slices*. `TopicSets` groups the slices of one topic id. A topic
-is *visible* until it is deleted, then *hidden* during its grace period, and finally *purged*. One name can therefore belong
-to a visible topic and to several hidden ones. A `Topic`, with a capital letter, is the resource that declares a topic.
+The control loop collects the stored objects, the brokers' reports and the current time into a `World`. The functions that
+decide what to do read only that value, and neither a clock nor the store. A test can therefore describe any situation by
+building a `World`.
 
-`Inventory` indexes the Topics and the slices, and is updated one object at a time. `World` adds all other inputs.
+A `Topic`, with a capital letter, is the resource in which a user declares a topic. The topic itself is stored in one or
+more PartitionSets, called its *slices*. `TopicSets` groups the slices of one topic, and variables of that type are called
+`sets`. A topic goes through three stages:
+
+    visible   Clients can use it.
+    hidden    It was deleted, but its records are kept for a grace period, so that it can be undeleted.
+    purged    Brokers may delete its records, and its slices are about to be removed.
+
+A name is free again once its topic is hidden. One name can therefore belong to a visible topic and to several hidden ones,
+which differ in their topic ids.
+
+Sorting and counting thousands of topics for every decision would be slow. The control loop therefore keeps an `Inventory`
+of the Topics and slices, updates it one object at a time, and lends it to each `World`.
 """
 
 from __future__ import annotations
@@ -61,16 +73,22 @@ if TYPE_CHECKING:
     from strandline_operator.controller.status.conditions import Problem
     from strandline_operator.controller.status.topic_sizes import TopicProblems, TopicSizes
 
+# A user sets this on a Topic to get a hidden topic back.
 ANNOTATION_UNDELETE = "strandline.io/undelete"
+# A user sets this on a Cluster or a Topic to stop the operator from applying its changes. See `is_paused`.
 ANNOTATION_PAUSED = "strandline.io/paused"
 
 
 @dataclass(frozen=True, slots=True)
 class TopicSets:
-    """All slices of one topic, in order. The first existing slice is authoritative."""
+    """One stored topic: all of its slices, ordered by their index. There is always at least one.
+
+    Every slice repeats the topic's name, config and owner. If they disagree, the first existing slice (`head`) decides.
+    """
 
     topic_id: UUID
     slices: tuple[PartitionSet, ...]
+    # How long the topic stays hidden after its deletion before it is purged.
     grace_period_ms: int
 
     @property
@@ -123,14 +141,21 @@ class TopicSets:
 
 
 class Shortage(NamedTuple):
-    """A partition whose new replica waits for room. `cause` is the broker's text, which names it and the missing bytes."""
+    """A partition whose new replica cannot be copied, because the volume of its broker has no room for it.
+
+    `cause` is the broker's own explanation, which names the broker and the missing bytes.
+    """
 
     cause: str
     state: PartitionState
 
 
 class RecordCheck(NamedTuple):
-    """What the leaders of a topic have reported to `record_checks`."""
+    """Whether a topic has ever had records, according to its leaders.
+
+    A hidden topic can be undeleted only if its name is free. A client may have created a new topic of that name in the
+    meantime, and the controller replaces that topic only if a recent check shows that it is empty.
+    """
 
     has_records: bool
     """Whether any partition has ever had a record."""
@@ -139,7 +164,12 @@ class RecordCheck(NamedTuple):
 
 
 class Inventory:
-    """An index of a Cluster's Topics and slices by Kafka name, with totals that are updated incrementally."""
+    """An index of a Cluster's Topics and slices by topic name, with totals for placement and limits.
+
+    `put_topic` and `put_slice` apply the change of one object, and update only the entries and totals that it affects. They
+    also add the topic's name to `changed`, from which the next decision learns which topics it must examine. Other code
+    only reads the attributes.
+    """
 
     def __init__(self) -> None:
         self.changed: set[str] = set()
@@ -149,17 +179,17 @@ class Inventory:
         self.by_id: dict[UUID, TopicSets] = {}
         """Every topic in the store."""
         self.deleted: dict[UUID, TopicSets] = {}
-        """Topics that are being deleted."""
+        """The topics that were deleted but are still in the store."""
         self.load = Load()
         """The load that visible topics put on each broker."""
         self.partitions = self.replicas = 0
         """The totals of visible topics."""
         self.usage: dict[str, Usage] = {}
-        """The visible topics of each owning namespace."""
+        """The number of visible topics and of their partitions, for each tenant namespace that owns any."""
         self.hidden_usage: dict[str, Usage] = {}
-        """The deleted topics of each owning namespace."""
+        """The same numbers for deleted topics that are still in the store."""
         self.shared: dict[UUID, TopicSets] = {}
-        """Visible topics that their owners share."""
+        """The visible topics that their tenant lets other tenants read."""
         # By namespace and object name.
         self._objects: dict[tuple[str, str], Topic] = {}
         # By object name.
@@ -219,12 +249,17 @@ class Inventory:
     def put_slice(
         self, object_name: str, slice_: PartitionSet | None, grace_period_ms: int | None = None
     ) -> None:
-        """Store a PartitionSet, or remove it if `slice_` is None. Without `grace_period_ms`, the known period stays."""
+        """Store the current version of a PartitionSet, or remove the object if `slice_` is None.
+
+        `grace_period_ms` becomes the grace period of the slice's topic. If it is None, the topic keeps the period that it
+        has, and a new topic gets the default.
+        """
         if slice_ is self._slices.get(object_name):
             return
         former = self._slices.pop(object_name, None)
         if slice_ is not None:
             self._slices[object_name] = slice_
+        # The former version leaves its topic if the object is gone, or if the object's name now belongs to another topic.
         if former is not None and (slice_ is None or slice_.topic_id != former.topic_id):
             self._replace_slice(former.topic_id, object_name, None, grace_period_ms)
         if slice_ is not None:
@@ -300,6 +335,7 @@ def _visible_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:
 
 
 def _put_or_drop(table: dict[str, tuple[Any, ...]], name: str, values: tuple[Any, ...]) -> None:
+    """Store `values` under `name`, or remove the entry if they are empty, so that unused names do not accumulate."""
     if values:
         table[name] = values
     else:
@@ -308,14 +344,27 @@ def _put_or_drop(table: dict[str, tuple[Any, ...]], name: str, values: tuple[Any
 
 @dataclass(frozen=True)
 class World:
-    """A snapshot of one Cluster."""
+    """A snapshot of one Cluster. The fields are observations, and the properties are derived from them on first use.
+
+    Several sets of brokers have similar names. Each of these three is a subset of the one before:
+
+        alive    The broker's process runs, but may still be starting.
+        live     The broker has also finished starting, so it may lead and follow partitions.
+        usable   The broker also accepts new replicas.
+
+    The *platform* is whatever runs the brokers' processes: Kubernetes, or `strandline dev`.
+    """
 
     cluster_name: str
     # The wall clock.
     now_ms: int
+    # None if the Cluster object does not exist.
     cluster: Cluster | None = None
+    # The Topic objects.
     topics: tuple[Topic, ...] = ()
+    # The stored topics, including deleted ones.
     sets: tuple[TopicSets, ...] = ()
+    # None until the controller has created the ClusterState.
     state: ClusterState | None = None
     # The brokers that may lead and follow.
     live: tuple[BrokerIdentity, ...] = ()
@@ -331,9 +380,11 @@ class World:
     auto_create_topics: bool = True
     # The problems that the platform reports about the brokers' processes.
     outside: tuple[Problem, ...] = ()
-    # Brokers that have a process or will get one. None if there was no report since the leaving brokers changed.
+    # The brokers that have a process or will get one, according to the platform. None if the platform has not reported
+    # since the set of leaving brokers last changed.
     present: frozenset[int] | None = None
-    # New partitions may be placed: all expected brokers run, or the wait for them has ended.
+    # Whether new partitions may be placed. The controller first waits for the expected brokers, because the brokers that
+    # happen to start first would otherwise get all replicas. True once they all run or that wait has ended.
     settled: bool = True
     # The brokers whose processes run, in any phase. Unlike `live`, this includes brokers that are still starting.
     alive: frozenset[int] = frozenset()
@@ -343,47 +394,53 @@ class World:
     rebalances: tuple[Rebalance, ...] | None = ()
     # The first list of Rebalances has neither arrived nor failed.
     awaits_rebalances: bool = False
-    # Partitions may spread to new brokers: all expected brokers run, or the wait for them has ended.
+    # Whether existing partitions may be spread to newly added brokers. True once all expected brokers run or the wait for
+    # them has ended, so that one plan covers all new brokers.
     gathered: bool = False
-    # Brokers that are not alive, but have not been watched long enough to count as down.
+    # Brokers that are not alive, but that the controller has not watched long enough to declare them down. They may be
+    # about to start, so elections take no role away from them yet.
     awaited: frozenset[int] = frozenset()
-    # How many leaderships may return to their preferred replicas now.
+    # How many leaderships this decision may return to their preferred replicas. 0 while the brokers are not stable, and
+    # during the pause between two batches.
     returning: int = 0
     # The live brokers' reports on their bucket and disk, by id.
     storage: Mapping[int, StorageReport] = field(default_factory=dict)
-    # The store's error messages for rejected writes, by kind and name.
+    # The store's error message for each object whose last write it rejected. Decisions report these in statuses.
     rejected_writes: Mapping[Key, str] = field(default_factory=dict)
     # By topic, the partitions whose live leader cannot open their log.
     unopened: Mapping[str, frozenset[int]] = field(default_factory=dict)
     # Brokers whose disks are full or nearly full. Their oldest deleted topic may be purged early.
     full_brokers: frozenset[int] = frozenset()
-    # The known sizes of topics.
+    # The sizes of topics on the volumes and in the bucket, by topic id, as far as the brokers have reported them.
     tiers: TopicSizes = field(default_factory=dict)
     # How many bytes of new replicas each broker's volume admits, if known.
     room: Mapping[int, int] = field(default_factory=dict)
     # The load and the volume usage that the brokers have measured.
     measurements: Measurements = field(default_factory=Measurements)
-    # Records that are unavailable until a user restores or discards them.
+    # By topic id, the problems with tiered records that are unavailable until a user restores or discards them.
     tier_problems: TopicProblems = field(default_factory=dict)
     # Whether the topics that block an undelete have had records, by topic id. A topic is missing while that is unknown.
     record_checks: Mapping[UUID, RecordCheck] = field(default_factory=dict)
     # The brokers' reports of problems, repairs and scrubs.
     health: Health = field(default_factory=Health)
-    # Topic statuses are computed later, because brokers and the store are busy with elections.
+    # Whether to leave the Topics' statuses to a later decision, because the brokers and the store are busy with elections.
     defer_topic_statuses: bool = False
     # The labels of all Namespaces. None if they are unknown, or if no selector needs them.
     namespaces: Mapping[str, Labels] | None = None
-    # The tenants whose Topics are all in `topics`.
+    # The tenants whose Topics have been listed. For any other tenant, a Topic may exist although it is not in `topics`.
     listed_tenants: frozenset[str] = frozenset()
-    # Volumes of an earlier run may exist. This is known only while there is no ClusterState.
+    # Whether brokers' volumes exist. This is checked only while there is no ClusterState, to tell a new cluster from one
+    # whose store was lost.
     has_volumes: bool = False
-    # During a hold, what the Users would change. None until all Users were compared.
+    # After a recovery from a backup, the Users may be outdated and are not applied (the *hold*). These sentences describe
+    # what applying them would change. None until all Users were compared.
     user_differences: tuple[str, ...] | None = ()
     # The kinds and fields that the API server's CRDs lack.
     crd_gaps: CrdGaps = field(default_factory=CrdGaps)
     # The slices that this controller has seen disappear without a deletion.
     vanished: tuple[LostSlice, ...] = ()
-    # An existing index of `topics` and `sets`, if the caller maintains one.
+    # The control loop's index of `topics` and `sets`. It changes as objects change, so it matches this snapshot only until
+    # the loop's next update. If it is None, `inventory` builds an index.
     shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 
     @cached_property
@@ -415,7 +472,11 @@ class World:
 
     @cached_property
     def tenancy(self) -> Tenancy:
-        """The Cluster's tenants. During a recovery, exactly the recorded grants apply."""
+        """The tenants that decisions must use: the namespaces that may declare Topics, with their limits.
+
+        Normally these are `requested_tenancy`. During a recovery from a backup, the Cluster's spec may be outdated, so only
+        the tenants that are recorded in the ClusterState apply.
+        """
         if self.recovery.is_frozen or self.recovery.is_held:
             recorded = recorded_tenants(self.state)
             return Tenancy(recorded, recorded, obstacle=self.requested_tenancy.obstacle)
@@ -428,7 +489,10 @@ class World:
         return resolve(self.cluster, recorded, self.namespaces, self._topic_owners, self.format_version)
 
     def _topic_owners(self) -> Iterator[tuple[str, TopicOwner | None]]:
-        """Yield the name and owner of each stored topic, and of each topic that the Cluster's namespace only declares."""
+        """Yield each topic name that is in use with the tenant that owns it, or with None if no tenant does.
+
+        A name is in use if a topic that is not purged has it, or if a Topic in the Cluster's own namespace declares it.
+        """
         for sets in self.sets:
             if sets.topic_id not in self.purged:
                 yield sets.topic_name, sets.head.owner
@@ -457,7 +521,11 @@ class World:
 
     @cached_property
     def closed(self) -> frozenset[int]:
-        """The brokers that get no new replicas. This includes surplus brokers even before they are marked as leaving."""
+        """The brokers that get no new replicas, because they are being emptied, are cordoned, or are surplus.
+
+        A broker is surplus if its id is not below `spec.replicas`. A scale-down is about to remove such a broker, so it is
+        closed even before the controller has marked it as leaving.
+        """
         if self.cluster is None:
             return self.emptied
         surplus = {broker.broker_id for broker in self.live if broker.broker_id >= self.cluster.replicas}
@@ -465,7 +533,10 @@ class World:
 
     @cached_property
     def sizes(self) -> Sizes:
-        """The known sizes for the planner. All partitions of a topic are assumed to be equally large."""
+        """The sizes of partitions for the planner, estimated by dividing each topic's size evenly among its partitions.
+
+        Topics whose size no broker has reported are left out.
+        """
         # By topic name and partition: the bytes that a new replica copies, and the bytes that stay in the bucket.
         copied: dict[tuple[str, int], int] = {}
         tiered: dict[tuple[str, int], int] = {}
@@ -478,6 +549,7 @@ class World:
                 copied_bytes = reported.size
                 tiered_bytes = 0
             else:
+                # A new replica copies only the records that are not in the bucket yet, which are called unprotected.
                 copied_bytes = reported.size if reported.unprotected is None else reported.unprotected
                 tiered_bytes = reported.stored or 0
             for number in range(sets.partition_count):
@@ -511,12 +583,16 @@ class World:
 
     @cached_property
     def abandoned(self) -> frozenset[UUID]:
-        """The ids of lost topics that were given up."""
+        """The ids of topics whose slices were lost, and which an administrator has decided not to recover."""
         return frozenset(self.state.abandoned_topic_ids) if self.state is not None else frozenset()
 
     @cached_property
     def loss_reports(self) -> Mapping[int, LossReport]:
-        """The reports of the brokers that have copies of this cluster's lost slices, by broker id."""
+        """The brokers' reports of slices that have disappeared from the store without a deletion, by broker id.
+
+        A report counts only if it names the current ClusterState. Any other report concerns an earlier cluster of this
+        name.
+        """
         if self.state is None:
             return {}
         return {
@@ -536,7 +612,11 @@ class World:
         return _by_topic_name(self.vanished)
 
     def is_replicated(self, sets: TopicSets) -> bool:
-        """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.3)."""
+        """Return whether a topic's partitions still get elections and reassignments (design section 6.3).
+
+        A visible topic always does, and a purged one never does. A hidden topic may yet be undeleted, so it stays
+        replicated too, provided that all brokers are new enough to support that.
+        """
         if sets.topic_id in self.purged:
             return False
         return not sets.deleting or self.format_version >= FORMAT_5
@@ -547,7 +627,7 @@ class World:
         return tuple(sets for sets in self.inventory.sets_named(topic_name) if sets.topic_id not in purged)
 
     def live_sets(self, topic_name: str) -> TopicSets | None:
-        """Return the topic that serves this name now, if any."""
+        """Return the visible topic of this name, or None if there is none."""
         return next((sets for sets in self.sets_named(topic_name) if not sets.deleting), None)
 
     def deleted_sets(self, topic_name: str) -> tuple[TopicSets, ...]:
@@ -557,17 +637,24 @@ class World:
         return tuple(hidden)
 
     def owner(self, topic_name: str) -> Topic | None:
-        """Return the Topic object that manages a Kafka name. The others get a condition."""
+        """Return the one Topic object that manages the topic of this name, or None if no Topic may manage it.
+
+        Several Topics can name the same topic. The others have no effect, and report the conflict in their conditions.
+        """
         topics = self.inventory.topics_named.get(topic_name, ())
         return managing_topic(self.tenancy.tenants, topics, self.recorded_owner(topic_name))
 
     def recorded_owner(self, topic_name: str) -> TopicOwner | None:
-        """Return the owner of the topic that serves this name now, if it has one."""
+        """Return the tenant that owns the visible topic of this name, or None if there is no such topic or tenant."""
         sets = self.live_sets(topic_name)
         return sets.head.owner if sets is not None else None
 
     def may_be_undeleted(self, sets: TopicSets) -> bool:
-        """Return whether a deleted topic belongs to a tenant whose Topics are unknown, so that one may request it."""
+        """Return whether a Topic that the controller has not seen yet might ask to undelete this hidden topic.
+
+        That is the case while the Topics of the owning tenant have not been listed. The topic must not be purged until
+        then.
+        """
         owner = sets.head.owner
         if owner is None:
             return False
@@ -583,7 +670,7 @@ def _by_topic_name(slices: Iterable[LostSlice]) -> dict[str, list[LostSlice]]:
 
 
 def is_paused(meta: ObjectMeta) -> bool:
-    """Return whether a Cluster or Topic has the pause annotation."""
+    """Return whether a Cluster or Topic is paused. Any value of the annotation counts, except an explicit negative."""
     return meta.annotations.get(ANNOTATION_PAUSED, "false").strip().lower() not in ("false", "no", "0", "")
 
 
@@ -617,4 +704,5 @@ def read_grace_period_ms(partition_set: Object) -> int:
     try:
         return parse_duration_ms(text)
     except ValueError:
-        return DEFAULT_GRACE_PERIOD_MS  # A period that is too long is the safe error.
+        # Purging at once could not be undone, whereas keeping the topic for too long only costs disk space.
+        return DEFAULT_GRACE_PERIOD_MS

@@ -1,4 +1,15 @@
-"""Balancing by load (`spec.rebalance: Continuous`): when it starts, what its plans know, and what it cannot help. Pure."""
+"""Connects the brokers' load measurements to the planner, for a Cluster with `spec.rebalance: Continuous`.
+
+Ordinary plans balance only the number and size of replicas. A few busy partitions can overload one broker even so. With
+continuous balancing, the controller also moves partitions by *load*, the fraction of time in which a broker's event loop is
+busy. `load_history` averages the load over a *window* (15 minutes by default) and finds the overloaded brokers.
+
+The functions here perform no I/O, and answer three questions:
+
+- Should the operator start a Rebalance now? See `needs_relief`.
+- Which loads and sizes should the planner use? See `measured_loads` and `measured_sizes`.
+- Which overload can no plan cure, so that the user must be told? See `hot_partitions`.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +28,9 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 MAX_MOVES: Final = 20
-"""The limit for a Rebalance that overload has caused."""
+"""The most moves in a Rebalance that the operator starts because of overload."""
 _PAUSE_WINDOWS: Final = 4
-"""Such a Rebalance starts no sooner than this many windows after the previous one has ended, by default an hour."""
+"""After a Rebalance for overload has ended, the next one waits for this many windows. By default that is an hour."""
 
 
 def is_enabled(world: World) -> bool:
@@ -33,7 +44,11 @@ def is_degraded(expected: Collection[int], live: Mapping[int, BrokerIdentity]) -
 
 
 def needs_relief(world: World) -> bool:
-    """Return whether the operator creates a Rebalance for overloaded brokers now."""
+    """Return whether the operator should create a Rebalance for overloaded brokers now.
+
+    Overload alone is not enough. While a broker is unavailable, the others carry its load only temporarily, so moving
+    partitions would not help. A new Rebalance also waits until the previous ones have ended and their effect was measured.
+    """
     cluster = world.cluster
     if cluster is None or not cluster.rebalance_by_load or not world.measurements.overloaded:
         return False
@@ -43,7 +58,7 @@ def needs_relief(world: World) -> bool:
     for rebalance in world.rebalances or ():
         if rebalance.mode is RebalanceMode.DRY_RUN:
             continue
-        # After any Rebalance, the finding is outdated until a whole window has been measured.
+        # The measurements describe the old placement until a whole window has passed since the Rebalance ended.
         pause_ms = window_ms * (_PAUSE_WINDOWS if rebalance.is_for_overload else 1)
         if not rebalance.ended:
             return False
@@ -53,7 +68,10 @@ def needs_relief(world: World) -> bool:
 
 
 def measured_loads(world: World) -> Loads:
-    """Return the loads that a plan balances."""
+    """Return the measured loads in the planner's form, by topic name instead of topic id.
+
+    Deleted topics are left out. The result is empty unless the Cluster is balanced by load.
+    """
     if not is_enabled(world):
         return NO_LOADS
     names = {sets.topic_id: sets.topic_name for sets in world.sets if not sets.deleting}
@@ -66,7 +84,12 @@ def measured_loads(world: World) -> Loads:
 
 
 def measured_sizes(world: World) -> Sizes:
-    """Return the sizes that a plan balances: what replicas occupy on volumes, instead of their topic's average."""
+    """Return the partition sizes that the planner should use.
+
+    `World.sizes` assumes that all partitions of a topic are equally large. If the Cluster is balanced by load and the
+    brokers have reported their replicas' sizes, those replace the estimate, so that a plan sees which partitions fill a
+    volume.
+    """
     sizes, measurements = world.sizes, world.measurements
     if not is_enabled(world) or not measurements.typical_bytes:
         return sizes
@@ -81,12 +104,17 @@ def measured_sizes(world: World) -> Sizes:
                 typical_sizes = [measurements.typical_bytes.get(broker_id, 0) for broker_id in state.replicas]
                 typical = sum(typical_sizes) // max(1, len(typical_sizes))
                 stored[key] = measurements.largest.get((sets.topic_id, number), typical)
+                # If part of the partition is in the bucket, a new replica copies only the rest, so the estimate for that
+                # rest stays. Otherwise it copies everything that is on the volume.
                 local[key] = sizes.local[key] if sizes.tiered.get(key) else stored[key]
     return replace(sizes, stored=stored, local=local)
 
 
 def hot_partitions(world: World) -> Iterator[Problem]:
-    """Yield HotPartition if single partitions overload their leaders."""
+    """Yield one HotPartition problem that names the partitions which overload their leaders by themselves, if any.
+
+    Such a partition would overload any broker that it moved to, so only the user can remove the cause.
+    """
     names = []
     for topic_id, number in world.measurements.hot:
         sets = world.inventory.by_id.get(topic_id)

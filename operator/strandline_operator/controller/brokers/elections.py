@@ -1,11 +1,20 @@
-"""Changes to partitions: elections, reassignment steps, and the return of leaderships to preferred replicas. Pure.
+"""Decides the changes of partitions' leaders and replicas, and turns them into writes of PartitionSets.
 
-`Elections` combines them, so each PartitionSet is written once per pass. When a broker dies, thousands of partitions need
-a leader. `decide_urgent` elects them in batches, the most urgent first, and nothing else is decided until they are done.
+A PartitionSet, or *slice*, stores up to a hundred partitions of one topic. A partition can change in three ways:
 
-Kafka checks leader imbalance every five minutes and then moves all leaderships at once. `LeaderBalance` instead waits for
-`leader.imbalance.check.interval.seconds` (10) in which every expected broker ran and none drained or restarted. Then
-`preferred_batch_size` leaderships return each second, until all have returned (ADR 6).
+1. An *election* replaces a leader that has died, restarted or begun to *drain* (hand over its work before it stops). It
+   also removes dead brokers from the in-sync replicas (ISR).
+2. A reassignment takes its next step.
+3. The leadership *returns* to the preferred replica, the first in the partition's list, which had lost it.
+
+`transitions` has the rules for a single partition. This module applies them to many, and performs no I/O. In each pass of
+the control loop, the controller calls `decide_urgent` first. When a broker dies, thousands of partitions need a leader, so
+that function makes only elections, in batches, and nothing else is decided until they are done. Otherwise the controller
+uses `Elections`, which combines all three kinds of change into one write per slice.
+
+`LeaderBalance` says when leaderships may return. Kafka checks every five minutes and then moves them all at once.
+Strandline instead waits until all expected brokers have run for `leader.imbalance.check.interval.seconds` (10 by default)
+without draining or restarting. It then returns a small batch each second until all are back (ADR 6).
 """
 
 from __future__ import annotations
@@ -35,16 +44,20 @@ from strandline_operator.controller.world import TopicSets, World
 
 # The number of election writes in one pass. An API server handles a few hundred per second.
 ELECTION_BATCH_SIZE = 256
-# The number of leaderships that return at once: at least, and for each broker. A pause follows each batch.
+# A batch of returning leaderships has `PREFERRED_PER_BROKER` for each broker, but at least `PREFERRED_BATCH_SIZE`.
 PREFERRED_BATCH_SIZE = 20
 PREFERRED_PER_BROKER = 2
+# The pause after each such batch.
 PAUSE_S = 1.0
-# A notice gives a range instead of more consecutive partition numbers than this.
+# If a notice concerns more consecutive partitions than this, it says "0 to 99" instead of listing them.
 _MAX_LISTED = 10
 
 
 class Elections:
-    """The changes to all partitions in one pass. `returned` counts the leaderships returned to preferred replicas."""
+    """Decides the changes to all partitions in one pass. Create one instance per pass, and call `decide` for each topic.
+
+    Only `World.returning` leaderships may return in one pass. The attribute `returned` counts them across all topics.
+    """
 
     def __init__(self, world: World, reassigner: Reassigner) -> None:
         self._world = world
@@ -57,6 +70,8 @@ class Elections:
         for slice_ in sets.slices:
             if self._is_slice_idle(sets, slice_):
                 continue
+            # By partition number: every new state, and the elections among those changes. The transitions return the same
+            # object if they change nothing, so `is` detects a change.
             changed: dict[int, PartitionState] = {}
             elections: dict[int, transitions.Election] = {}
             for number, state in enumerate(slice_.partitions, slice_.first_partition):
@@ -76,7 +91,10 @@ class Elections:
                 yield replace(patch, notices=(*patch.notices, *reduced))
 
     def is_idle(self, sets: TopicSets) -> bool:
-        """Return whether a topic needs nothing until an input changes. Preferred leaders are not considered."""
+        """Return whether a topic needs no election or reassignment, so that it can be skipped until an input changes.
+
+        A leadership that has yet to return does not count. The caller tracks those with `has_non_preferred_leader`.
+        """
         live = self._world.live_by_id
         return all(
             _needs_no_election(live, state) and self._reassigner.is_idle(sets, state)
@@ -98,12 +116,16 @@ class Elections:
     def _advance(
         self, sets: TopicSets, slice_: PartitionSet, number: int, state: PartitionState
     ) -> PartitionState:
-        """Take the next step of a reassignment, or return the leadership, for a partition whose leader is alive."""
+        """Return the next state of a partition that has a live leader and no election, or `state` if nothing changes.
+
+        The first of three changes that applies is made: the next step of a running reassignment, a change that the
+        `Reassigner` wants, or the return of the leadership. A return increases `returned`.
+        """
         live = self._world.live_by_id
-        minimum = slice_.min_insync_replicas
+        min_isr = slice_.min_insync_replicas
         new = state
         if transitions.is_moving(state):
-            new = transitions.advance_reassignment(state, live=live, min_isr=minimum)
+            new = transitions.advance_reassignment(state, live=live, min_isr=min_isr)
         if new is state:
             new = self._reassigner.advance(sets, number, state)
         if new is not state:
@@ -111,25 +133,31 @@ class Elections:
 
         may_return = state.leader != state.replicas[0] and self.returned < self._world.returning
         if may_return and not transitions.is_moving(state):
-            new = transitions.elect(state, live=live, min_isr=minimum, prefer_first=True).state
+            new = transitions.elect(state, live=live, min_isr=min_isr, prefer_first=True).state
             if new is not state:
                 self.returned += 1
         return new
 
 
 def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
-    """Return the first batch of elections for partitions that lost their leader or an in-sync replica.
+    """Return the next batch of elections for partitions that lost their leader or an in-sync replica.
 
-    Internal topics come first, because groups wait for them, then partitions without a leader. Hidden partitions come last.
-    A write that the store has rejected does not block the others.
+    The batch has one write per slice, and at most `ELECTION_BATCH_SIZE`. Internal topics come first, because consumer
+    groups wait for them. Partitions without a leader come before those that only lost a follower, and deleted topics come
+    last.
+
+    A slice whose last write the store rejected is left out. The caller decides nothing else while this function returns
+    writes, so such a slice would otherwise block the controller.
     """
     live = world.live_by_id
     patches: list[Patch] = []
-    # Thousands of partitions share a few states and configs, so each distinct election is computed once.
-    decided: dict[object, dict[PartitionState, transitions.Election | None]] = {}
+    # Thousands of partitions share a few states and configs, so each distinct election is computed once. The outer key
+    # holds the inputs that come from the slice, and the inner key is the partition's state. None means that nothing
+    # changes.
+    elections_by_inputs: dict[object, dict[PartitionState, transitions.Election | None]] = {}
     for slice_ in _urgent_slices(world, examined):
         slice_inputs = (frozenset(slice_.config.items()), loss_incident(slice_, live))
-        election_by_state = decided.setdefault(slice_inputs, {})
+        election_by_state = elections_by_inputs.setdefault(slice_inputs, {})
         elections = {}
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             if state not in election_by_state:
@@ -157,6 +185,7 @@ def _urgent_slices(world: World, examined: Iterable[TopicSets]) -> list[Partitio
             if affected:
                 is_user_topic = sets.topic_name not in INTERNAL_TOPICS
                 has_leaders = all(state.leader in live for state in affected)
+                # False sorts before True, so each of the first three facts makes a slice less urgent.
                 rank = (sets.deleting, is_user_topic, has_leaders, sets.topic_name, slice_.slice_index)
                 ranked.append((rank, slice_))
     return [slice_ for _, slice_ in sorted(ranked, key=itemgetter(0))]
@@ -182,6 +211,7 @@ def _patch(
     changed: Mapping[int, PartitionState],
     elections: Mapping[int, transitions.Election],
 ) -> Patch:
+    """Return the write that stores the `changed` partitions of a slice, with notices for the `elections` among them."""
     tests, operations = patch_partitions(slice_, changed)
     return Patch(
         PARTITION_SET,
@@ -195,7 +225,12 @@ def _patch(
 
 
 def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
-    """Return whether the leader and all in-sync replicas are alive and unchanged."""
+    """Return whether a partition is healthy enough that an election can be skipped.
+
+    The leader must be the same process that was elected, and must not be draining. Every in-sync replica must be alive with
+    the log generation that the ISR lists, because a new generation means that the broker may have lost records. A partition
+    with eligible leader replicas (`elr`) has recently lost in-sync replicas, so it always gets the full check.
+    """
     leader = live.get(state.leader)
     if leader is None or leader.incarnation != state.leader_incarnation or leader.draining or state.elr:
         return False
@@ -207,31 +242,43 @@ def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
 
 
 def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transitions.Election:
-    """Elect among the live brokers, but take no role from a broker that is still awaited."""
+    """Run the election for one partition. The result has the unchanged `state` if there is nothing to do yet.
+
+    A broker in `World.awaited` is not alive, but the controller has not watched it long enough to declare it down. Such a
+    broker may be about to start, so it keeps its leadership and its place in the ISR.
+    """
     live = world.live_by_id
-    awaited = world.awaited.intersection(ref.broker_id for ref in (*state.isr, *state.elr))
+    awaited_replicas = world.awaited.intersection(ref.broker_id for ref in (*state.isr, *state.elr))
     if state.leader in world.awaited:
         return transitions.Election(state, transitions.ElectionResult.UNCHANGED)
-    if awaited and not any(transitions.RULES.generation_matches(ref, live) for ref in state.isr):
+    if awaited_replicas and not any(transitions.RULES.generation_matches(ref, live) for ref in state.isr):
         # No in-sync replica is alive, but an awaited broker may still bring the records back.
         return transitions.Election(state, transitions.ElectionResult.UNCHANGED)
-    # After a suspension, a missing in-sync replica is more likely slow than lost.
+    # While a suspended cluster starts again, a missing in-sync replica is more likely slow than lost. An unclean election
+    # would lose records needlessly, so the topic's setting is ignored during that time.
     is_unclean_configured = slice_.unclean_leader_election and not world.suspension.brokers
-    decide = transitions.elect if awaited else transitions.react
-    return decide(
+    # `react` removes the brokers that are not live from the ISR before it elects. `elect` skips that first step.
+    transition = transitions.elect if awaited_replicas else transitions.react
+    return transition(
         state,
         live=live,
         min_isr=slice_.min_insync_replicas,
         unclean_allowed=is_unclean_configured or _is_loss_accepted(world, slice_, state),
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
-        # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
-        # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.
-        # A topic whose uploads are switched off may have earlier ones.
+        # `tierable` makes a leader that may lack records look for them in the bucket. It is set even if the Cluster shows
+        # no bucket, because a broker without one reports at once that it has nothing to restore. It is also set if the
+        # topic's uploads are switched off, because earlier uploads may exist. The only internal topic that gets it is the
+        # state of share groups, which cannot continue without their start offsets.
         tierable=slice_.topic_name == SHARE_GROUP_STATE or slice_.topic_name not in INTERNAL_TOPICS,
     )
 
 
 def _is_loss_accepted(world: World, slice_: PartitionSet, state: PartitionState) -> bool:
+    """Return whether an administrator has allowed an unclean election for a partition that has lost all its logs.
+
+    An internal topic has no Topic on which to enable unclean elections. The Cluster's status names the loss as an
+    *incident* instead, and the administrator accepts that name in an annotation.
+    """
     if state.leader != NO_LEADER or not has_lost_all(state, world.live_by_id):
         return False
     incident = loss_incident(slice_, world.live_by_id)
@@ -283,9 +330,10 @@ def _list_numbers(numbers: list[int]) -> str:
 
 
 def expected_brokers(replicas: int, known: Collection[int], state: ClusterState | None) -> frozenset[int]:
-    """Return the brokers to wait for: those below `replicas` that have a Lease (`known`) and are not leaving.
+    """Return the ids of the brokers that should be running, and whose absence is therefore worth waiting for.
 
-    A broker that has never run may wait days for a node, and a leaving broker need not return.
+    `replicas` is the Cluster's number of brokers, and `known` has the ids of the brokers with a Lease. A broker without a
+    Lease has never run and may wait days for a node, so it is not expected. Neither is a broker that a scale-down removes.
     """
     leaving = state.leaving if state is not None else {}
     return frozenset(range(replicas)).intersection(known).difference(leaving)
@@ -297,13 +345,18 @@ def preferred_batch_size(brokers: int) -> int:
 
 
 class LeaderBalance:
-    """Tracks how long the set of brokers has been stable. Times are monotonic seconds."""
+    """Tells the control loop when the next batch of leaderships may return to their preferred replicas.
+
+    The loop reports the live brokers to `observe`, asks `wait_s`, and calls `returned` after each batch. The wait starts
+    again whenever an expected broker is missing, drains or restarts. Leaderships thus do not move back and forth during a
+    rolling restart. Times are monotonic seconds.
+    """
 
     def __init__(self) -> None:
         self._brokers: tuple[BrokerIdentity, ...] = ()
-        # None while a broker is missing or draining.
+        # Since when the same processes have run as the expected brokers. None while one of them is missing or draining.
         self._stable_since: float | None = None
-        self._next_at = 0.0
+        self._next_batch_at = 0.0
 
     def observe(self, live: Iterable[BrokerIdentity], expected: Collection[int], now: float) -> None:
         """Record the live brokers. Only those in `expected` matter (see `expected_brokers`)."""
@@ -315,11 +368,14 @@ class LeaderBalance:
         self._brokers = brokers
 
     def wait_s(self, now: float, stable_s: float) -> float | None:
-        """Return the seconds until leaderships may return, or None while a broker is missing or draining."""
+        """Return the seconds until the next batch may return, or None while a broker is missing or draining.
+
+        `stable_s` is how long the brokers must have been stable. A result of 0 means that the batch may return now.
+        """
         if self._stable_since is None:
             return None
-        return max(0.0, self._stable_since + stable_s - now, self._next_at - now)
+        return max(0.0, self._stable_since + stable_s - now, self._next_batch_at - now)
 
     def returned(self, now: float) -> None:
         """Start the pause after a batch of returned leaderships."""
-        self._next_at = now + PAUSE_S
+        self._next_batch_at = now + PAUSE_S

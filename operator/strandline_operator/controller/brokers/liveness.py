@@ -1,12 +1,28 @@
-"""Failure detection: decides which brokers are alive from their Leases and from reports of ended processes.
+"""The controller's failure detector, which decides which brokers are alive.
 
-A broker is down when it releases its Lease, when the kubelet or `strandline dev` reports that its process ended, or when
-its Lease has not *changed* for the lease duration on this process's monotonic clock. Timestamps in the Lease are never
-read. A wrong verdict costs an election but no records (invariant 2).
+Each broker renews a Lease in the cluster store. A broker is down in any of three cases:
 
-Elapsed time is not enough, because a stalled store or a late watch looks like a missing renewal. A Lease expires only after
-a consistent list that was requested after its deadline (design section 3.5). While no Lease changes at all, periodic lists
-detect a stalled store, and the time that the store takes to respond does not count against any broker.
+- It has released its Lease, as it does when it stops cleanly.
+- The kubelet or `strandline dev` reports that its process has ended.
+- Its Lease has not *changed* for the lease duration, measured on this process's monotonic clock. The timestamps inside the
+  Lease are never read, so the clocks of the machines need not agree.
+
+The third case needs care, because a stalled store or a lagging watch looks exactly like a broker that has stopped renewing.
+A wrong verdict loses no records (invariant 2 of the design), but it causes needless elections. Two rules prevent most wrong
+verdicts (design section 3.5):
+
+1. Time alone expires no Lease. The caller must request a *consistent list* of the Leases after the deadline, which is a
+   read that reflects all completed writes. The Lease expires only if that list still shows the old version.
+2. If no Lease changes for a while, the caller lists them early to test the store. A slow response means that the brokers
+   could not renew either, so the deadlines are extended by the lost time.
+
+`LivenessTracker` performs no I/O and reads no clock. Its caller passes every change of the Leases to `observe`, and lists
+them when `list_due_s` says so:
+
+    tracker.list_started(now)
+    leases = ...                   # If the list fails, call `list_failed` instead of the next two steps.
+    tracker.observe(leases, now)
+    tracker.list_succeeded(now)
 """
 
 from __future__ import annotations
@@ -17,14 +33,15 @@ from typing import Final
 
 from strandline_cluster.model import BrokerIdentity, BrokerLease, BrokerPhase
 
-# Fractions of a lease duration. Leases are renewed every 0.3, so the monitor lists them if none changes for 0.35.
-_QUIET_SHARE: Final = 0.35
-# A list that takes longer than this means that the store was stalled.
-_SLOW_SHARE: Final = 0.1
+# A broker renews its Lease after 0.3 of the lease duration. If no Lease has changed for this slightly larger fraction, a
+# renewal is overdue and the store may be stalled, so a list is due.
+_QUIET_STORE_FRACTION: Final = 0.35
+# If a list takes longer than this fraction of the lease duration, the store counts as having been stalled.
+_SLOW_LIST_FRACTION: Final = 0.1
 
 
 @dataclass(slots=True)
-class _Seen:
+class _SeenLease:
     """The last version of a Lease that this process has seen."""
 
     lease: BrokerLease
@@ -44,12 +61,14 @@ class LivenessTracker:
     """Tracks when each Lease last changed. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._seen: dict[int, _Seen] = {}
-        # When the store last delivered Leases, and when the outstanding list was requested.
+        self._seen: dict[int, _SeenLease] = {}
+        # When the store last showed that it works, by delivering a changed Lease or a list.
         self._responded_at = 0.0
+        # When the outstanding list was requested, or None if no list is outstanding.
         self._list_started_at: float | None = None
-        # Incarnations known to have ended, at most one per broker.
-        self._ended: dict[int, str] = {}
+        # By broker id, the process that was reported to have ended. An *incarnation* is the id of one run of a broker's
+        # process.
+        self._ended_incarnations: dict[int, str] = {}
 
     def observe(self, leases: Iterable[BrokerLease], now: float) -> None:
         """Record all current Leases of the cluster. Call this after every change and before every verdict."""
@@ -59,21 +78,28 @@ class LivenessTracker:
             self._record_response(now)
         for broker_id in self._seen.keys() - current.keys():
             del self._seen[broker_id]
-            self._ended.pop(broker_id, None)
+            self._ended_incarnations.pop(broker_id, None)
         for lease in changed:
-            self._seen[lease.broker_id] = _Seen(lease, now)
+            self._seen[lease.broker_id] = _SeenLease(lease, now)
         for broker_id, lease in current.items():
-            if broker_id in self._ended and self._ended[broker_id] != lease.incarnation:
-                del self._ended[broker_id]  # A new process has taken the Lease.
+            if (
+                broker_id in self._ended_incarnations
+                and self._ended_incarnations[broker_id] != lease.incarnation
+            ):
+                del self._ended_incarnations[broker_id]  # A new process has taken the Lease.
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
-        """Mark a broker as down until a new incarnation appears. With `incarnation`, a successor is not affected."""
+        """Mark a broker as down at once, without waiting for its Lease to expire.
+
+        The broker stays down until a new process takes the Lease. If the caller knows which `incarnation` has ended, a late
+        report cannot affect a successor that already holds the Lease. Without it, the report applies to the current holder.
+        """
         seen = self._seen.get(broker_id)
         if seen is None:
             if incarnation is not None:
-                self._ended[broker_id] = incarnation
+                self._ended_incarnations[broker_id] = incarnation
         elif incarnation is None or seen.lease.incarnation == incarnation:
-            self._ended[broker_id] = seen.lease.incarnation
+            self._ended_incarnations[broker_id] = seen.lease.incarnation
 
     def list_started(self, now: float) -> None:
         """Record the start of a consistent list. `list_succeeded` or `list_failed` must follow."""
@@ -102,47 +128,60 @@ class LivenessTracker:
     def discount_gap(self, gap_s: float, now: float) -> None:
         """Extend the deadlines by the last `gap_s` seconds, in which this process could not see renewals.
 
-        A Lease's deadline is `changed_at` plus its duration, and `left_s` is the time until then, or zero. Moving
-        `changed_at` forward by the gap, but not beyond `now`, would add `wanted_s` to that time. The extensions of an
-        unchanged Lease are limited to one duration in total, so that a process that is paused repeatedly still detects dead
-        brokers. `more_s` is the part within that limit, and `changed_at` is set so that `left_s + more_s` remain.
+        For example, a Lease of 10 s changed at 0, and this process was paused from 2 to 8. Only 2 s are left, and the 6 s
+        of the pause are added. The Lease then counts as changed at 6, and expires at 16.
 
-        For example, a Lease of 10 s changed at 0, and the process was paused from 2 to 8. Then 2 s are left and 6 s are
-        added, so the Lease counts as changed at 6 and expires at 16.
+        Two limits apply. A Lease never has more than a full duration left. The extensions of an unchanged Lease also add up
+        to at most one duration, so that a process that is paused again and again still detects dead brokers.
         """
         self._responded_at = min(now, self._responded_at + gap_s)
         for seen in self._seen.values():
             duration_s = seen.duration_s
             left_s = max(0.0, seen.changed_at + duration_s - now)
+            # The time that the Lease would gain if `changed_at` moved forward by the gap, but not beyond `now`.
             wanted_s = max(0.0, min(now, seen.changed_at + gap_s) + duration_s - now) - left_s
-            more_s = min(wanted_s, duration_s - seen.granted_s)
-            if more_s > 0.0:
-                seen.changed_at = now - duration_s + left_s + more_s
-                seen.granted_s += more_s
+            extension_s = min(wanted_s, duration_s - seen.granted_s)
+            if extension_s > 0.0:
+                # Place the deadline `left_s + extension_s` after `now`.
+                seen.changed_at = now - duration_s + left_s + extension_s
+                seen.granted_s += extension_s
 
     def observed_until(self, now: float) -> float:
-        """Return until when the store is known to have worked. It may be stalled while a list is outstanding."""
+        """Return the time up to which this tracker's knowledge of the Leases can be trusted.
+
+        That is normally `now`. While a list is outstanding, the store may be stalled, so it is the time of the last
+        response.
+        """
         return now if self._list_started_at is None else self._responded_at
 
     def holds(self, broker_id: int) -> bool:
-        """Return whether a broker's process is alive, in any phase."""
+        """Return whether a running process holds a broker's Lease.
+
+        Unlike `live`, this includes a broker that is starting.
+        """
         seen = self._seen.get(broker_id)
-        return seen is not None and self._alive(seen)
+        return seen is not None and self._is_alive(seen)
 
     def live(self) -> tuple[BrokerIdentity, ...]:
         """Return the brokers that may lead and follow: those that are alive and have finished recovery."""
         return tuple(
             seen.lease.identity
             for _, seen in sorted(self._seen.items())
-            if self._alive(seen) and seen.lease.state is not BrokerPhase.STARTING
+            if self._is_alive(seen) and seen.lease.state is not BrokerPhase.STARTING
         )
 
     def list_due_s(self, now: float) -> float | None:
-        """Return the seconds until a deadline or a quiet store requires a list, or None if no broker is alive."""
+        """Return the seconds until the caller should list the Leases, or None if no broker is alive.
+
+        A list is due when a Lease reaches its deadline, or when the store has been silent for suspiciously long.
+        """
         due = [
-            min(seen.changed_at + seen.duration_s, self._responded_at + _QUIET_SHARE * seen.duration_s)
+            min(
+                seen.changed_at + seen.duration_s,
+                self._responded_at + _QUIET_STORE_FRACTION * seen.duration_s,
+            )
             for seen in self._seen.values()
-            if self._alive(seen)
+            if self._is_alive(seen)
         ]
         return max(0.0, min(due) - now) if due else None
 
@@ -153,17 +192,22 @@ class LivenessTracker:
         return seen.lease.uid != lease.uid or seen.lease.resource_version != lease.resource_version
 
     def _record_response(self, now: float) -> None:
-        """Record a response.
+        """Record that the store has responded, and extend the deadlines if it had been stalled.
 
-        After a slow list, discount the time since the previous response, when renewals stalled too.
+        The store was stalled if an outstanding list has waited long without any response. The brokers could not renew
+        during the stall, which may have begun right after the previous response, so all the time since then is discounted.
         """
         started_at, responded_at = self._list_started_at, self._responded_at
         if started_at is not None and self._seen:
             shortest_s = min(seen.duration_s for seen in self._seen.values())
-            if now - max(started_at, responded_at) > _SLOW_SHARE * shortest_s:
+            if now - max(started_at, responded_at) > _SLOW_LIST_FRACTION * shortest_s:
                 self.discount_gap(now - responded_at, now)
         self._responded_at = now
 
-    def _alive(self, seen: _Seen) -> bool:
+    def _is_alive(self, seen: _SeenLease) -> bool:
         lease = seen.lease
-        return lease.held and self._ended.get(lease.broker_id) != lease.incarnation and not seen.expired
+        return (
+            lease.held
+            and self._ended_incarnations.get(lease.broker_id) != lease.incarnation
+            and not seen.expired
+        )

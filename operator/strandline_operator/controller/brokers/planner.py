@@ -1,18 +1,30 @@
-"""Computes which partitions move where when brokers are added, emptied or overloaded. Pure and deterministic.
+"""Computes which partitions should move to which brokers when brokers are added, emptied or overloaded.
+
+`plan` takes the current placement and an `Objective`, and returns the moves for a Rebalance. It performs no I/O, and the
+same input always gives the same plan. It works on a *draft*, a copy of the placement in memory, which five steps improve
+one move at a time. A partition whose replicas differ at the end becomes a move of the plan.
 
 1. **Empty.** Replicas leave the brokers that must be emptied, the largest first.
 2. **Separate.** A replica moves if it needlessly shares a machine or a rack with another replica of its partition.
-3. **Relieve.** Given `Loads`, brokers with too much load hand over leaderships of busy partitions, which copies
-   nothing. Replicas move only if that is not enough.
-4. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the
-   excess moves. Partitions that are cheap to copy go first.
-5. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
+3. **Relieve.** Brokers with too much load hand over leaderships of busy partitions, which copies nothing. Replicas move
+   only if that is not enough. This step needs measured `Loads`.
+4. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the excess
+   moves. Partitions that are cheap to copy go first.
+5. **Order.** The replica lists are reordered to balance the preferred leaders (the first replicas) and their *successors*
+   (the second replicas, which take over when a leader fails). This copies nothing.
 
-Each step chooses the emptiest broker that has space and shares a machine or rack with the fewest other replicas. Without
-`Objective.spread`, only step 1 runs, and the leaders of the partitions that it moved are balanced.
+Without `Objective.spread`, only step 1 moves replicas, and only the leaders of the partitions that it moved are balanced.
 
-Load takes priority, so that the goals cannot undo each other: step 4 raises no broker's load above a ceiling, and step 5
-leaves the leaders of busy partitions alone. A load is a fraction of one broker's capacity.
+The steps use these measures:
+
+- *Load* is the fraction of one broker's capacity that is in use. A *busy* partition has a measured load, and a *hot* one
+  would overload any broker by itself.
+- *Fullness* combines a broker's bytes and its number of replicas. Each is divided by the brokers' average, so an average
+  broker has a fullness of 2. A broker with average bytes and 50 % more replicas has 2.5.
+- The *spread* is the largest deviation of any broker from the average bytes or the average number of replicas, in percent.
+
+Load takes priority over fullness. Otherwise the steps could undo each other, and every plan would be followed by another.
+Step 4 therefore raises no broker's load above a ceiling, and step 5 leaves the leaders of busy partitions alone.
 """
 
 from __future__ import annotations
@@ -41,46 +53,57 @@ from strandline_cluster.validation.quantity import size
 from strandline_cluster.wording import name_brokers, plural
 
 MOVES_MAX: Final = 2000
-"""The limit for one plan, which must fit into an object's status."""
+"""The most moves in one plan. A plan is stored in its Rebalance's status, and the size of an object is limited."""
 LIMIT_PERCENT: Final = 10
-"""Balancing starts only if a broker deviates from the average by more than this."""
+"""Evening out starts only if the spread exceeds this, so that a small imbalance causes no copying."""
 # Byte imbalance is relative to the brokers' average, but to at least this, so that a few megabytes move nothing.
 _MIN_AVERAGE_BYTES: Final = 1 << 30
-# The limit for balancing rounds over all brokers. Two or three are usual.
+# The most repetitions of a balancing loop over all brokers. Two or three are usual.
 _ROUNDS_MAX: Final = 20
+# A rejected plan names this many topics, and only counts the others.
 _MAX_NAMED_TOPICS: Final = 5
-# Once started, balancing continues until every broker is this close to the average.
+# Once evening out has started, good moves continue until the spread is this low, which leaves a margin to `LIMIT_PERCENT`.
 _AIM_PERCENT: Final = 5
 _EPSILON: Final = 1e-9
-_ORDER: Final = "spread leaders"
-_RELIEF: Final = "spread load"
+# Two of the reasons that users see beside a move.
+_REASON_LEADERS: Final = "spread leaders"
+_REASON_LOAD: Final = "spread load"
 
 HOT_LOAD: Final = 0.6
 """A partition that puts this load on its leader would overload any broker, so balancing does not move it."""
 BUSY_LOAD: Final = 0.001
 """A partition with less load on each of its brokers is balanced by count and size only."""
-# Margins above the average load. A broker is relieved if it exceeds the limit, until it is within the aim. Other steps may
-# raise it to the ceiling. The margins are fractions of the average, but of at least `_MIN_AVERAGE_LOAD`.
+# Three margins above the average load, as fractions of that average. A broker that exceeds the limit is relieved until it
+# is within the aim. Evening out may raise a broker to the ceiling, which is below the limit and so causes no new relief.
+# With an average load of 0.6, the aim is 0.63, the ceiling 0.66 and the limit 0.69.
 _LOAD_AIM, _LOAD_CEILING, _LOAD_LIMIT = 0.05, 0.10, 0.15
+# The margins are computed from at least this average, so that small differences in an idle cluster move nothing.
 _MIN_AVERAGE_LOAD: Final = 0.3
-# What a move must gain in load. Copying 10 GiB has to take 5 % off a broker, and so does pausing a coordinator.
+# A move has costs, so it must gain more load than these charges. For example, copying 10 GiB must take 0.05 off a broker's
+# load. So must a change of leader in an internal topic, because that pauses a group or transaction coordinator.
 _CHARGE_PER_REPLICA: Final = 0.002
 _CHARGE_PER_BYTE: Final = 0.05 / (10 << 30)
 _CHARGE_PER_COORDINATOR: Final = 0.05
 
 
-class _Stage(NamedTuple):
-    """The requirements for a balancing move. The first stage accepts only the best moves, and later ones accept more.
+class _MoveRequirements(NamedTuple):
+    """What a move must achieve to be accepted in one stage of the step "even out"."""
 
-    `off_share` is how many replicas of the topic the source must be above its average, and the target below. This balances
-    each topic as well as the total. `worth` is the minimum gain of both brokers relative to the moved load, at most 2.
-    """
+    # The source must have more than this many replicas of the topic above the topic's average, and the target must lack
+    # more than this many. Such moves balance each topic as well as the total. Minus infinity disables the requirement.
+    min_topic_imbalance: float
+    # How much closer to the average the move must bring the two brokers together, relative to the fullness that it moves.
+    # The best possible ratio is 2, when neither broker overshoots the average.
+    min_gain_ratio: float
 
-    off_share: float
-    worth: float
 
-
-_STAGES: Final = (_Stage(0.5, 1.5), _Stage(0, 1.5), _Stage(0, 0.75), _Stage(-math.inf, 0))
+# The first stage accepts only the best moves. Each later stage accepts more, and runs only if the brokers are still uneven.
+_STAGES: Final = (
+    _MoveRequirements(0.5, 1.5),
+    _MoveRequirements(0, 1.5),
+    _MoveRequirements(0, 0.75),
+    _MoveRequirements(-math.inf, 0),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,16 +154,23 @@ class Objective:
     spread: bool = True
     """Whether partitions also move for balance and off shared machines."""
     has_new_brokers: bool = False
-    """Whether to even out replicas before load. A new broker would otherwise get its share of load in a few replicas."""
+    """Whether brokers were just added.
+
+    Replicas are then evened out before load is, because a new broker would otherwise get its whole share of load from a few
+    busy replicas.
+    """
     max_moves: int | None = None
     """A limit below `MOVES_MAX`."""
     floors: Mapping[UUID, int] = field(default_factory=dict)
-    """By topic id. These topics give up replicas that no remaining broker can take, down to the given number."""
+    """A broker cannot be emptied if every remaining broker already has a replica of the partition.
+
+    The topics listed here, by id, then lose that replica instead, but keep at least the given number of replicas.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The moves and their cost. A *spread* is a broker's largest deviation from the average bytes or replicas."""
+    """The moves that meet an objective, with their cost and their effect."""
 
     moves: tuple[Move, ...]
     """The most urgent first."""
@@ -149,11 +179,11 @@ class Plan:
     in_bucket: int
     """The bytes of the new replicas that are in the bucket."""
     spread_before: int
-    """In percent."""
+    """The largest deviation of a broker from the average bytes or number of replicas before the moves, in percent."""
     spread_after: int
-    """In percent."""
+    """The same deviation after the moves."""
     rejections: tuple[str, ...]
-    """Messages for users. If there are any, nothing may move."""
+    """Messages that tell the user why the brokers cannot be emptied. If there are any, the plan has no moves."""
     shared_nodes: int
     """The number of partitions that end with two replicas on one machine."""
     remark: str
@@ -201,6 +231,7 @@ def plan(
         draft.separate()
         draft.balance()
     else:
+        # Only the partitions that move anyway may get another leader, so that emptying a broker disturbs no others.
         draft.relieve(draft.moved, may_copy=False, margin=_LOAD_AIM)
     later = draft.cut()
     draft.order(among_all=objective.spread and not later)
@@ -258,11 +289,15 @@ class _Partition:
     tiered: int
     """The bytes in the bucket."""
     free: bool
-    """Whether the partition may move for balance."""
+    """Whether the partition may move for balance.
+
+    It may not while it is being reassigned or its replication factor changes.
+    """
     load: PartitionLoad
     busy: bool
     """Whether the partition has a measured load."""
     overrides_factor: int = 0
+    """Nonzero if a Kafka client chose this partition's number of replicas. See `PartitionState.overrides_factor`."""
     reason: str = ""
     """Why the partition moves. Empty if it does not."""
 
@@ -300,7 +335,12 @@ class _Candidate(NamedTuple):
 
 
 class _Draft:
-    """The placement of all replicas while a plan is computed, and the resulting load of each broker."""
+    """The placement of all replicas while a plan is computed. The public methods are the steps that `plan` runs.
+
+    The draft keeps running totals for each broker, such as its bytes, replicas and load, so that judging a move is cheap.
+    Every change of a partition's replicas goes through `_set_replicas`, which keeps these totals correct. `_record_move`
+    then adds the partition to `moved`.
+    """
 
     def __init__(
         self, partition_sets: Iterable[PartitionSet], objective: Objective, sizes: Sizes, loads: Loads
@@ -322,16 +362,21 @@ class _Draft:
         self._room: dict[int, float] = {
             broker_id: sizes.free.get(broker_id, math.inf) for broker_id in self._remaining
         }
+        # The numbers of replicas and preferred leaderships on each broker. Despite its class's name, this is not measured
+        # load.
         self._counts = Load()
         # The bytes on each broker.
         self._stored: Counter[int] = Counter()
         # The number of replicas by broker and topic.
-        self._held: Counter[tuple[int, str]] = Counter()
-        self._slices = SliceShares() if uses_groups(len(self._remaining)) else None
+        self._topic_replicas: Counter[tuple[int, str]] = Counter()
+        # In a large cluster, the replicas of each PartitionSet should stay within a small group of brokers
+        # (`broker_groups`). This counts where they are. None in a cluster that is too small for groups.
+        self._slice_shares = SliceShares() if uses_groups(len(self._remaining)) else None
         self.load = defaultdict(
             float, {broker_id: _quantize(load) for broker_id, load in loads.other.items()}
         )
         """The load of each broker while the preferred replicas lead."""
+        # Evening out may not raise a broker's load above this. `balance` sets it if there are busy partitions.
         self._load_ceiling = math.inf
         self._partitions = list(_read_partitions(partition_sets, sizes, loads))
         self._has_busy = any(partition.busy for partition in self._partitions)
@@ -345,18 +390,21 @@ class _Draft:
         self._average_bytes = 0.0
         self._average_replicas = 0.0
         # By topic, the number of its replicas on an average broker. `_even_out` sets it too.
-        self._share: dict[str, float] = {}
+        self._topic_average: dict[str, float] = {}
         # By topic, the first partition with a replica that no remaining broker can take.
         self._unplaceable: dict[str, _Partition] = {}
         # By topic, a new replication factor that exceeds the number of remaining brokers.
-        self._excessive: dict[str, int] = {}
+        self._excessive_factors: dict[str, int] = {}
         # The replicas and reasons of the moved partitions at the moment when the plan became full.
         self._moves_when_full: dict[_Partition, tuple[tuple[int, ...], str]] = {}
         self.moved: list[_Partition] = []
         """Partitions that move, in the order in which the steps found them."""
 
     def spread(self) -> int:
-        """Return the largest deviation from the average in percent. Cordoned brokers below the average are ignored."""
+        """Return the largest deviation of a broker from the average bytes or number of replicas, in percent.
+
+        A cordoned broker below the average is ignored, because no plan could give it more replicas.
+        """
         furthest = 0.0
         for amounts, min_average in ((self._stored, _MIN_AVERAGE_BYTES), (self._counts.replicas, _EPSILON)):
             average = sum(amounts[broker_id] for broker_id in self._remaining) / max(1, len(self._remaining))
@@ -381,12 +429,13 @@ class _Draft:
         for partition in self._partitions:
             factor = factors.get(partition.topic_id, len(partition.after))
             if partition.topic in INTERNAL_TOPICS:
+                # An internal topic grows only as far as there are brokers to take its replicas, so it never blocks a plan.
                 factor = min(factor, max(len(partition.after), len(targets)))
             if factor in (len(partition.after), partition.overrides_factor):
                 continue
             partition.free = False
             if factor > len(self._remaining):
-                self._excessive[partition.topic] = factor
+                self._excessive_factors[partition.topic] = factor
                 continue
             try:
                 after = with_factor(
@@ -394,7 +443,7 @@ class _Draft:
                 )
             except NotEnoughBrokers:
                 continue  # Cordoned brokers accept no replicas, which the Topic's status reports.
-            self._put(partition, after)
+            self._set_replicas(partition, after)
 
     def empty(self) -> None:
         """Move all replicas off the emptied brokers, the largest first, because they are the hardest to fit."""
@@ -408,10 +457,10 @@ class _Draft:
                 staying = [broker_id for broker_id in partition.after if broker_id not in self._emptied]
                 targets = [broker_id for broker_id in self._targets if broker_id not in staying]
                 if targets:
-                    target = self._best(partition, targets, staying)
+                    target = self._best_target(partition, targets, staying)
                     self._move(partition, source, target, f"broker {source} is emptied")
                 elif self._may_shrink(partition, len(staying)):
-                    self._put(partition, tuple(partition.replicas_without(source)))
+                    self._set_replicas(partition, tuple(partition.replicas_without(source)))
                     self._record_move(partition, f"broker {source} is emptied")
                 else:
                     self._unplaceable.setdefault(partition.topic, partition)
@@ -429,7 +478,7 @@ class _Draft:
             return
         count = len(self._remaining)
         wanted = {topic: len(partition.after) for topic, partition in self._unplaceable.items()}
-        wanted |= self._excessive
+        wanted |= self._excessive_factors
         topics = sorted(wanted)
         for topic in topics[:_MAX_NAMED_TOPICS]:
             if wanted[topic] > count:
@@ -475,7 +524,7 @@ class _Draft:
                 ]
                 if not targets:
                     continue
-                target = self._best(partition, targets, others)
+                target = self._best_target(partition, targets, others)
                 if sharing(target) < sharing(source):
                     shares_node = sharing(source)[0] > 0
                     machine = f"machine {self._domains.node(source)}"
@@ -489,13 +538,18 @@ class _Draft:
         return _is_uneven(used_nodes, nodes) or _is_uneven(used_racks, racks)
 
     def balance(self) -> None:
-        """Relieve and even out in turns, because a move of one kind can make room for a move of the other."""
+        """Relieve and even out in turns, because a move of one kind can make room for a move of the other.
+
+        Without busy partitions, there is no load to relieve, so this only evens out.
+        """
         if self._objective.has_new_brokers or not self._has_busy:
             self._even_out()
         if not self._has_busy:
             return
         busy = [partition for partition in self._partitions if partition.busy and partition.free]
         self._load_ceiling = self._load_above_average(_LOAD_CEILING)
+        # If partitions move anyway, the first turn relieves every broker above the aim. Otherwise only a broker above the
+        # limit justifies a plan.
         margin = _LOAD_AIM if self.moved else _LOAD_LIMIT
         for _ in range(_ROUNDS_MAX):
             self.relieve(busy, may_copy=True, margin=margin)
@@ -504,7 +558,11 @@ class _Draft:
                 return
 
     def relieve(self, partitions: Iterable[_Partition], *, may_copy: bool, margin: float) -> None:
-        """Move load off the brokers that exceed the average by `margin`, for as long as a move is worth its cost."""
+        """Move load off the brokers that exceed the average by `margin`, for as long as a move is worth its cost.
+
+        Only `partitions` may change. Leaderships are handed over first, because that copies nothing. If `may_copy` is true
+        and no leadership can move, replicas move too.
+        """
         movable = [partition for partition in partitions if partition.busy and not partition.is_hot]
         if not movable:
             return
@@ -538,7 +596,11 @@ class _Draft:
         return average + margin * max(average, _MIN_AVERAGE_LOAD)
 
     def _relief(self, partition: _Partition, source: int, target: int, load: float) -> float:
-        """Return by how much moving this load lowers the higher load of two brokers, less the charge for a coordinator."""
+        """Return by how much moving `load` from `source` to `target` lowers the higher of their two loads.
+
+        For example, moving 0.3 between brokers at 0.8 and 0.4 leaves them at 0.5 and 0.7, so the relief is only 0.1. If the
+        move takes the leadership of an internal topic's partition, the charge for pausing its coordinator is subtracted.
+        """
         pauses_coordinator = partition.topic in INTERNAL_TOPICS and source == partition.after[0]
         gain = min(load, self.load[source] - self.load[target] - load)
         return gain - _CHARGE_PER_COORDINATOR * pauses_coordinator
@@ -549,11 +611,16 @@ class _Draft:
         for partition in held:
             if partition.after[0] != source:
                 continue
+            # The old leader stays a follower, so only the difference between the two roles moves.
             load = partition.load.leader - partition.load.follower
             for target in sorted(partition.after[1:]):
-                # An existing replica that is out of sync cannot take over.
+                # An existing replica that is out of sync cannot take over. A replica that this plan adds can, because its
+                # move ends only when it is in sync.
                 can_lead = target in partition.in_sync or target not in partition.before
-                if target in self._room and can_lead:
+                is_remaining = (
+                    target in self._room
+                )  # `_room` has no entry for a broker that is being emptied.
+                if is_remaining and can_lead:
                     candidates.append(
                         _Candidate(self._relief(partition, source, target, load), partition, target)
                     )
@@ -561,8 +628,8 @@ class _Draft:
         if best is None or best.gain < BUSY_LOAD / 2:
             return False
         _, partition, target = best
-        self._put(partition, (target, *partition.replicas_without(target)))
-        self._record_move(partition, _RELIEF)
+        self._set_replicas(partition, (target, *partition.replicas_without(target)))
+        self._record_move(partition, _REASON_LOAD)
         return True
 
     def _hand_over_replica(self, source: int, held: Mapping[int, dict[_Partition, None]]) -> bool:
@@ -580,17 +647,17 @@ class _Draft:
                     relief = self._relief(partition, source, target, partition.load_on(source))
                     charge = _CHARGE_PER_REPLICA + _CHARGE_PER_BYTE * partition.copied
                     candidates.append(_Candidate(relief - charge, partition, target))
-                    break
+                    break  # The targets are sorted by load, so no later one gives more relief.
         best = max(candidates, key=attrgetter("gain"), default=None)
         if best is None or best.gain <= 0:
             return False
         _, partition, target = best
-        self._move(partition, source, target, _RELIEF)
+        self._move(partition, source, target, _REASON_LOAD)
         held[target][partition] = held[source].pop(partition)
         return True
 
-    def _keeps_load(self, partition: _Partition, source: int, target: int) -> bool:
-        """Return whether a replica may move for another goal than load."""
+    def _stays_below_load_ceiling(self, partition: _Partition, source: int, target: int) -> bool:
+        """Return whether `target` can take the replica from `source` without exceeding the load ceiling."""
         return not partition.busy or self.load[target] + partition.load_on(source) <= self._load_ceiling
 
     def _even_out(self) -> bool:
@@ -604,7 +671,9 @@ class _Draft:
         order.sort(key=lambda partition: (partition.is_mostly_local, partition.topic, partition.number))
         moved = False
         for stage in _STAGES:
-            aim_percent = _AIM_PERCENT if stage.worth > 1 else LIMIT_PERCENT
+            # Only the stages with very effective moves pursue the aim. Less effective moves stop as soon as the limit is
+            # met.
+            aim_percent = _AIM_PERCENT if stage.min_gain_ratio > 1 else LIMIT_PERCENT
             for _ in range(_ROUNDS_MAX):
                 if self.spread() <= aim_percent:
                     return moved
@@ -623,9 +692,11 @@ class _Draft:
         replicas_by_topic: Counter[str] = Counter()
         for partition in self._partitions:
             replicas_by_topic[partition.topic] += len(partition.after)
-        self._share = {topic: replicas / broker_count for topic, replicas in replicas_by_topic.items()}
+        self._topic_average = {
+            topic: replicas / broker_count for topic, replicas in replicas_by_topic.items()
+        }
 
-    def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
+    def _even_out_once(self, order: Sequence[_Partition], stage: _MoveRequirements) -> bool:
         """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
         held = defaultdict(list)
         for partition in order:
@@ -633,6 +704,7 @@ class _Draft:
                 held[broker_id].append(partition)
         moved = False
         for source in sorted(self._remaining, key=self._fullness, reverse=True):
+            # A source must be above the average in bytes or in replicas, and a target must be below it in one of them.
             if max(self._deviation(source)) <= 0:
                 continue
             targets = [broker_id for broker_id in self._targets if min(self._deviation(broker_id)) < 0]
@@ -646,18 +718,23 @@ class _Draft:
         return moved
 
     def _choose_target(
-        self, partition: _Partition, source: int, targets: Sequence[int], stage: _Stage
+        self, partition: _Partition, source: int, targets: Sequence[int], stage: _MoveRequirements
     ) -> int | None:
         """Return the first of `targets` that can hold the replica and meets the stage's requirements."""
-        share = self._share[partition.topic]
-        if self._slices is not None:
+        share = self._topic_average[partition.topic]
+        if self._slice_shares is not None:
             # Spreading each topic over all brokers would dissolve the groups.
-            targets = self._slices.rank(partition.topic, partition.number, targets, strict=stage.worth > 0)
-            stage = stage._replace(off_share=-math.inf)
-        if self._held[source, partition.topic] - share <= stage.off_share:
+            targets = self._slice_shares.rank(
+                partition.topic, partition.number, targets, strict=stage.min_gain_ratio > 0
+            )
+            # The brokers of the partition's group are preferred. The balance of each topic is not required here, because
+            # spreading each topic over all brokers would dissolve the groups.
+            stage = stage._replace(min_topic_imbalance=-math.inf)
+        if self._topic_replicas[source, partition.topic] - share <= stage.min_topic_imbalance:
             return None
+        # The fullness that this replica contributes to a broker, by its size and by its count.
         bytes_, replica = partition.stored * self._per_byte, self._per_replica
-        min_gain = max(_EPSILON, stage.worth * (bytes_ + replica))
+        min_gain = max(_EPSILON, stage.min_gain_ratio * (bytes_ + replica))
         source_gain = self._gain(source, -bytes_, -replica)
         if source_gain + bytes_ + replica < min_gain:
             return None  # No target can gain more than the weight of the replica.
@@ -665,11 +742,11 @@ class _Draft:
         for target in targets:
             if (
                 target not in partition.after
-                and share - self._held[target, partition.topic] > stage.off_share
+                and share - self._topic_replicas[target, partition.topic] > stage.min_topic_imbalance
                 and self._room[target] >= partition.stored
                 and source_gain + self._gain(target, bytes_, replica) >= min_gain
                 and sharing(target) <= sharing(source)
-                and self._keeps_load(partition, source, target)
+                and self._stays_below_load_ceiling(partition, source, target)
             ):
                 return target
         return None
@@ -682,14 +759,18 @@ class _Draft:
         )
 
     def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
-        """Return how much closer to the average this change brings a broker."""
+        """Return how much closer to the average a broker comes if its fullness changes by these two amounts.
+
+        The result is negative if the change takes the broker further from the average.
+        """
         off_bytes, off_replicas = self._deviation(broker_id)
         return abs(off_bytes) - abs(off_bytes + bytes_) + abs(off_replicas) - abs(off_replicas + replicas)
 
     def order(self, *, among_all: bool) -> None:
-        """Balance preferred leaders among the moved partitions, per topic and overall.
+        """Balance the preferred leaders by reordering replica lists, first within each topic and then overall.
 
-        With `among_all`, other partitions are reordered too if anything moves or the leaders are clearly unbalanced.
+        Normally only the partitions that move anyway are reordered. With `among_all`, other partitions are reordered too,
+        provided that the plan is not empty or the leaders are clearly unbalanced.
         """
         led: dict[str, Counter[int]] = defaultdict(Counter)
         for partition in self._partitions:
@@ -698,15 +779,16 @@ class _Draft:
         for partition in self.moved:
             moved[partition.topic].append(partition)
         for topic, partitions in moved.items():
-            self._order(partitions, led[topic], MOVES_MAX)
-        self._order(self.moved, self._counts.leaders, MOVES_MAX)
+            self._balance_leaders_of(partitions, led[topic], MOVES_MAX)
+        self._balance_leaders_of(self.moved, self._counts.leaders, MOVES_MAX)
         if among_all and (self.moved or self._has_uneven_leaders()):
-            # Under load, the number of leaders is not worth the pause of a coordinator.
+            # A new leader for an internal topic's partition pauses a coordinator. In a cluster with busy partitions, an
+            # even number of leaders is not worth that pause.
             fixed = INTERNAL_TOPICS if self._has_busy else ()
             others = [
                 partition for partition in self._partitions if partition.free and partition.topic not in fixed
             ]
-            self._order(others, self._counts.leaders, self._max_moves - len(self.moved))
+            self._balance_leaders_of(others, self._counts.leaders, self._max_moves - len(self.moved))
         self._forget_returned()
         self._order_followers()
 
@@ -718,7 +800,7 @@ class _Draft:
         return largest_deviation > max(1, average * LIMIT_PERCENT / 100)
 
     def _order_followers(self) -> None:
-        """Spread the successors of each leader, among the partitions that move anyway."""
+        """Choose each moved partition's second replica, so that a failed leader's work goes to several brokers."""
         for partition in self.moved:
             self._counts.count(partition.after, -1)
         for partition in self.moved:
@@ -726,10 +808,12 @@ class _Draft:
             self._counts.count(partition.after)
 
     def cut(self) -> int:
-        """Undo the moves beyond the plan's limit, and return their number.
+        """Undo the moves beyond the plan's limit, and return how many were undone.
 
-        The draft returns to its state when the plan became full, because each step until then was an improvement by itself.
-        A final placement may be good only together with later moves, so successive plans could otherwise cycle.
+        It is not enough to keep the first partitions of `moved`. A partition may have moved again later, to a place that is
+        good only together with moves that are now dropped, and successive plans could then go in circles. The draft
+        therefore returns to its exact state at the moment when the plan became full. Every step until then was an
+        improvement by itself.
         """
         self._forget_returned()
         move_count = len(self.moved)
@@ -738,70 +822,91 @@ class _Draft:
         return move_count - len(self.moved)
 
     def return_to(self, places: Mapping[_Partition, tuple[tuple[int, ...], str]]) -> None:
-        """Undo all moves, then apply these replicas and reasons."""
+        """Undo all moves, and then give each partition in `places` the replicas and the reason that are stored there."""
         for partition in self.moved:
-            self._put(partition, partition.before)
+            self._set_replicas(partition, partition.before)
             partition.reason = ""
         for partition, (replicas, reason) in places.items():
-            self._put(partition, replicas)
+            self._set_replicas(partition, replicas)
             partition.reason = reason
         self.moved = list(places)
 
     def _forget_returned(self) -> None:
-        """Drop the moves of partitions that ended on their original brokers."""
+        """Correct the entries of partitions that several steps have moved back to their original brokers.
+
+        Such a partition is no longer a move if its preferred leader is the same too. If only the leader differs, it remains
+        a move, but its reason must say so.
+        """
         for partition in self.moved:
             if set(partition.after) == set(partition.before):
                 if partition.after[0] == partition.before[0]:
-                    self._put(partition, partition.before)
+                    self._set_replicas(partition, partition.before)
                     partition.reason = ""
                 else:
-                    partition.reason = _RELIEF if partition.busy else _ORDER
+                    partition.reason = _REASON_LOAD if partition.busy else _REASON_LEADERS
         self.moved = [partition for partition in self.moved if partition.reason]
 
-    def _order(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
+    def _balance_leaders_of(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
+        """Change the preferred leaders of `partitions` to even out the counts in `leaders`, with at most `most` transfers.
+
+        Busy partitions keep their leaders, because those were chosen by load.
+        """
         partitions = [partition for partition in partitions if not partition.busy]
         placements = [partition.after for partition in partitions]
         balance_leaders(placements, leaders.copy(), most=most)
         for partition, replicas in zip(partitions, placements, strict=True):
             if replicas[0] != partition.after[0]:
-                self._put(partition, replicas)
-                self._record_move(partition, _ORDER)
+                self._set_replicas(partition, replicas)
+                self._record_move(partition, _REASON_LEADERS)
 
-    def _best(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
-        """Return the best broker for a replica, by free space, separation, being in sync, load, group and fullness."""
+    def _best_target(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
+        """Return the best of `targets` for a new replica of a partition whose other replicas are on `others`."""
         sharing, room = self._domains.sharing(others), self._room
-        return min(
-            targets,
-            key=lambda broker_id: (
-                room[broker_id] < partition.stored,
-                sharing(broker_id),
-                broker_id not in partition.in_sync,
-                self.load[broker_id] if partition.busy else 0.0,
-                self._slices is not None
-                and not self._slices.is_short(partition.topic, partition.number, broker_id),
+
+        def drawbacks(broker_id: int) -> tuple[bool, tuple[int, int], bool, float, bool, float]:
+            """Return what speaks against a broker, the most important reason first."""
+            lacks_room = room[broker_id] < partition.stored
+            shared_machines_and_racks = sharing(broker_id)
+            must_copy = broker_id not in partition.in_sync
+            load = self.load[broker_id] if partition.busy else 0.0
+            # In a large cluster, prefer a broker that already has replicas of this PartitionSet, but less than its share.
+            misfits_group = self._slice_shares is not None and not self._slice_shares.is_short(
+                partition.topic, partition.number, broker_id
+            )
+            return (
+                lacks_room,
+                shared_machines_and_racks,
+                must_copy,
+                load,
+                misfits_group,
                 self._fullness(broker_id),
-            ),
-        )
+            )
+
+        return min(targets, key=drawbacks)
 
     def _fullness(self, broker_id: int) -> float:
         return self._stored[broker_id] * self._per_byte + self._counts.replicas[broker_id] * self._per_replica
 
     def _move(self, partition: _Partition, source: int, target: int, reason: str) -> None:
+        """Move a partition's replica from `source` to `target`, and reserve its space on the target's volume."""
         if partition.busy:
             # The new replica takes over the role, so that no third broker's load changes.
-            self._put(
+            self._set_replicas(
                 partition,
                 tuple(target if broker_id == source else broker_id for broker_id in partition.after),
             )
         else:
             # The new replica comes last, so that a broker that already has the records leads.
-            self._put(partition, (*partition.replicas_without(source), target))
+            self._set_replicas(partition, (*partition.replicas_without(source), target))
         if target in self._room:
             self._room[target] -= partition.stored
         self._record_move(partition, reason)
 
     def _record_move(self, partition: _Partition, reason: str) -> None:
-        """Count a partition as moved. If the plan becomes full, remember its state for `cut`."""
+        """Add a partition to `moved`, unless it is there already, in which case it keeps its first reason.
+
+        If the plan is already full, this also saves the state to which `cut` will return.
+        """
         if partition.reason:
             return
         if len(self.moved) == self._max_moves and not self._moves_when_full:
@@ -812,18 +917,20 @@ class _Draft:
         partition.reason = reason
         self.moved.append(partition)
 
-    def _put(self, partition: _Partition, replicas: tuple[int, ...]) -> None:
+    def _set_replicas(self, partition: _Partition, replicas: tuple[int, ...]) -> None:
+        """Give a partition these replicas, and update the brokers' totals."""
         self._count(partition, -1)
         partition.after = replicas
         self._count(partition, 1)
 
     def _count(self, partition: _Partition, sign: int) -> None:
+        """Add a partition's replicas to the brokers' totals if `sign` is 1, or subtract them if it is -1."""
         self._counts.count(partition.after, sign)
-        if self._slices is not None:
-            self._slices.count(partition.topic, partition.number, partition.after, sign)
+        if self._slice_shares is not None:
+            self._slice_shares.count(partition.topic, partition.number, partition.after, sign)
         for broker_id in partition.after:
             self._stored[broker_id] += sign * partition.stored
-            self._held[broker_id, partition.topic] += sign
+            self._topic_replicas[broker_id, partition.topic] += sign
             if partition.busy:
                 self.load[broker_id] += sign * partition.load_on(broker_id)
 
@@ -852,15 +959,15 @@ def _read_partitions(
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             key = slice_.topic_name, number
             stored = sizes.stored.get(key, typical)
-            goal = transitions.target_of(state)
+            replicas = transitions.target_of(state)
             measured = loads.partitions.get(key)
             yield _Partition(
                 topic=slice_.topic_name,
                 number=number,
                 topic_id=slice_.topic_id,
                 in_sync=state.isr_ids,
-                before=goal,
-                after=goal,
+                before=replicas,
+                after=replicas,
                 stored=stored,
                 copied=sizes.local.get(key, stored),
                 tiered=sizes.tiered.get(key, 0),
