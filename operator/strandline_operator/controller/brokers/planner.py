@@ -617,9 +617,8 @@ class _Draft:
                 # An existing replica that is out of sync cannot take over. A replica that this plan adds can, because its
                 # move ends only when it is in sync.
                 can_lead = target in partition.in_sync or target not in partition.before
-                is_remaining = (
-                    target in self._room
-                )  # `_room` has no entry for a broker that is being emptied.
+                # `_room` has no entry for a broker that is being emptied.
+                is_remaining = target in self._room
                 if is_remaining and can_lead:
                     candidates.append(
                         _Candidate(self._relief(partition, source, target, load), partition, target)
