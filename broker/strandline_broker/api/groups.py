@@ -1,11 +1,18 @@
-"""Pending requests to the group coordinator, and helpers for the topics and partitions that they name.
+"""Connects the handlers of the group APIs to the group coordinator, which often cannot respond at once.
 
-The coordinator may respond immediately, after a commit, or when all members have joined. A handler therefore creates a
-`PendingGroupRequest`, passes it to the coordinator and returns it as the connection's `Pending`. The connection is muted
-meanwhile, so it has at most one such request. If the connection closes, the request releases its references and ignores any
-later response.
+A commit of offsets is acknowledged only when it is replicated, and JoinGroup waits for the other members. A handler
+therefore gives the coordinator a *ticket*, an object through which the coordinator sends the response when it has one:
 
-Offset requests name topics by name or by id. Handlers reject unknown partitions without consulting the coordinator.
+1. The handler checks the permissions, and creates a `PendingGroupRequest` as the ticket.
+2. The handler passes the ticket to the coordinator, and also returns it to the connection. The connection is then *muted*,
+   which means that it handles no further request until this one has its response.
+3. The coordinator calls `respond` or `reject` on the ticket. If the connection has closed by then, the call does nothing.
+
+The coordinator consists of *shards*, one for each partition of `__consumer_offsets` that this broker leads. A request that
+names several groups can involve several shards, and a `ResponseCollector` joins their results into one response.
+
+The rest of the module has the checks and the response rows that several handlers share. A handler rejects unknown and
+unauthorized partitions itself, and `merge_topics` adds those to the coordinator's response.
 
 Source: Apache Kafka 4.2, `KafkaApis.handleOffsetCommitRequest`, `fetchOffsetsForGroup`, `handleOffsetDeleteRequest`.
 """
@@ -33,8 +40,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 ZERO_UUID = UUID(int=0)
+"""The id by which Kafka's protocol says that a topic has no known id."""
 Row = dict[str, Any]
+"""One entry of an array in a response, such as the result for a partition, by field name."""
 Body = Mapping[str, Any]
+"""The fields of a response, before they are encoded."""
 
 
 class PendingGroupRequest(Pending):
@@ -48,7 +58,12 @@ class PendingGroupRequest(Pending):
         error_response: Callable[[ErrorCode], Body],
         finish: Callable[[Body], Body] | None = None,
     ) -> None:
-        """`error_response` builds the response for an error code. `finish` post-processes the coordinator's response."""
+        """Create the ticket for `request`.
+
+        `error_response` builds the whole response from an error code. `reject` needs it, because each API has its own
+        layout. `finish`, if given, may amend every response before it is encoded, for example with the partitions that the
+        handler has rejected.
+        """
         super().__init__(mute=True)
         self._request: Request | None = request
         self._error_response: Callable[[ErrorCode], Body] | None = error_response
@@ -59,7 +74,7 @@ class PendingGroupRequest(Pending):
         request, finish = self._request, self._finish
         if request is None:
             return
-        self._forget()
+        self._release_request()
         try:
             final_body = body if finish is None else finish(body)
             request.end(final_body)
@@ -78,13 +93,17 @@ class PendingGroupRequest(Pending):
             self.respond(self._error_response(code))
 
     def detach(self) -> None:
-        """See `Pending.detach`."""
+        """End the request without a response, because its connection has closed."""
         super().detach()
         if self._request is not None:
             self._request.end({})
-        self._forget()
+        self._release_request()
 
-    def _forget(self) -> None:
+    def _release_request(self) -> None:
+        """Drop the references to the request, which makes all later calls of `respond` and `reject` do nothing.
+
+        The coordinator may keep the ticket much longer, and must not keep the request in memory with it.
+        """
         self._request = self._error_response = self._finish = None
 
 
@@ -110,9 +129,13 @@ class SharedTicket:
 
 
 class ResponseCollector:
-    """Combines the results of several shards into one response."""
+    """Combines the results of several shards into one response.
 
-    __slots__ = ("_assemble", "_missing", "_parts", "_ticket")
+    DeleteGroups, for example, creates a collector with one *part* for each group, and gives each group's shard the ticket
+    for that part. The parts may arrive in any order, and the response is sent when the last one has arrived.
+    """
+
+    __slots__ = ("_assemble", "_missing_count", "_parts", "_ticket")
 
     def __init__(
         self, ticket: PendingGroupRequest, count: int, assemble: Callable[[list[Body]], Body]
@@ -120,7 +143,7 @@ class ResponseCollector:
         """`assemble` receives the `count` results in order. If `count` is 0, the response is sent immediately."""
         self._ticket = ticket
         self._parts: list[Body | None] = [None] * count
-        self._missing = count
+        self._missing_count = count
         self._assemble = assemble
         if not count:
             ticket.respond(assemble([]))
@@ -134,15 +157,16 @@ class ResponseCollector:
         if self._parts[index] is not None:
             return
         self._parts[index] = body
-        self._missing -= 1
-        if not self._missing:
+        self._missing_count -= 1
+        if not self._missing_count:
             self._ticket.respond(self._assemble([part for part in self._parts if part is not None]))
 
 
 def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
-    """Raise KafkaError unless the APIs of KIP-848 are available for a group.
+    """Raise KafkaError(UNSUPPORTED_VERSION) unless a group may use the consumer group protocol of KIP-848.
 
-    If an older broker joins the cluster, existing consumer groups keep working for as long as their coordinator stays.
+    The protocol is enabled only while all brokers support it, so an older broker that joins the cluster disables it again.
+    A group that already uses the protocol is exempt, and keeps working for as long as this broker coordinates it.
     """
     if group_version(broker.view):
         return
@@ -155,7 +179,7 @@ def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
 
 
 def check_share_groups(broker: BrokerApi) -> None:
-    """Raise KafkaError unless the APIs of KIP-932 are available."""
+    """Raise KafkaError(UNSUPPORTED_VERSION) unless all brokers support share groups (KIP-932)."""
     if not share_version(broker.view):
         raise KafkaError(
             ErrorCode.UNSUPPORTED_VERSION,
@@ -164,13 +188,13 @@ def check_share_groups(broker: BrokerApi) -> None:
 
 
 def check_group_id(group_id: str) -> None:
-    """Raise KafkaError(INVALID_GROUP_ID) if the id is empty or too long for a record."""
+    """Raise KafkaError(INVALID_GROUP_ID) if the id is empty, or too long to be stored in `__consumer_offsets`."""
     if not 0 < len(group_id.encode()) <= MAX_STRING_BYTES:
         raise KafkaError(ErrorCode.INVALID_GROUP_ID, f"A group id must have 1 to {MAX_STRING_BYTES} bytes.")
 
 
 def error_fields(code: ErrorCode, message: str = "") -> Row:
-    """Return the error code and the error message of a response or a row."""
+    """Return the error fields of a response or a row. A long message is truncated, and an empty one becomes null."""
     return {"error_code": code, "error_message": message[:MAX_MESSAGE_LENGTH] or None}
 
 
@@ -180,7 +204,11 @@ def share_offsets_error(code: ErrorCode, message: str = "") -> Body:
 
 
 def name_of(view: ClusterCache, topic: Any) -> str | None:
-    """Return the name of a topic that a request gives by name or id, or None if the id is unknown."""
+    """Return the name of a topic in an offset request, or None if the request gives an id that this broker does not know.
+
+    Older versions of these requests identify a topic by name, and newer ones by id. `topic` has only the field of its
+    version.
+    """
     if not hasattr(topic, "topic_id"):
         name: str = topic.name
         return name
@@ -202,10 +230,11 @@ def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
 
 
 def commit_denial(broker: BrokerApi, request: Request, topic: str) -> KafkaError | None:
-    """Return the error if the client may not commit the offsets of the request's group in a topic.
+    """Return the error if the client may not commit offsets of a topic for the request's group, or None if it may.
 
-    A commit normally needs Read on the topic. The copier of a mirror has groups whose offsets can promote a mirrored topic.
-    A commit to those groups also needs AlterConfigs, as a promotion does.
+    A commit normally needs only Read on the topic. Two groups are special if the topic is a *mirror* of a topic in another
+    cluster. The process that copies the records keeps its state in their offsets, and that state can *promote* the topic,
+    which ends the mirroring. A promotion needs AlterConfigs on the topic, so a commit to these groups needs it too.
     """
     denial = broker.access.denial(request.connection, READ_TOPIC, topic)
     if denial is not None:
@@ -219,7 +248,7 @@ def commit_denial(broker: BrokerApi, request: Request, topic: str) -> KafkaError
 
 
 def rejected_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:
-    """Return the response entry for partitions that were rejected before reaching the coordinator."""
+    """Return a topic's entry for `merge_topics`. `rows` are the partitions that the handler has rejected itself."""
     return {"name": name, "topic_id": id_of(topic), "partitions": list(rows)}
 
 
@@ -229,7 +258,12 @@ def error_row(index: int, code: ErrorCode) -> Row:
 
 
 def merge_topics(rejected: list[Row]) -> Callable[[Mapping[str, Any]], Mapping[str, Any]] | None:
-    """Return a function that appends the rejected partitions to the coordinator's response, or None if there are none."""
+    """Return the `finish` callback of a `PendingGroupRequest` that adds rejected partitions to the response.
+
+    The coordinator never sees the partitions that the handler has rejected, but the client expects a result for each.
+    `rejected` has entries from `rejected_topic`. If it is empty, the result is None, because the response is complete as it
+    is.
+    """
     if not rejected:
         return None
 

@@ -1,19 +1,26 @@
-"""Briefly holds requests for partitions that this broker is about to lead.
+"""Delays requests for partitions that this broker is about to lead, instead of rejecting them.
 
-The cluster state names a new leader before that broker has saved the state to disk and opened the log. In the meantime all
-brokers already direct clients to it. Rejecting these requests could reorder records: a non-idempotent producer's next
-in-flight batch would be written before the batch that it retries.
+After an election, all brokers direct clients to the new leader at once. The leader itself must first save the cluster state
+to disk and open the log, so the first requests arrive too early. Rejecting them could reorder records. If a producer
+without idempotence has sent batches A and B, and A is rejected just before the log opens, then B is written before the
+retry of A.
 
-A request is held as a whole and later handled as if it had just arrived. Its connection is paused, which preserves the
-request order and avoids a copy. A request waits no longer than its own timeout. Each partition also has a limit, measured
-from the first request for it:
+Such a request is therefore *held*:
+
+1. The dispatcher or handler calls `HeldRequests.hold`. If it returns True, the connection is paused with the request in
+   its buffer. This keeps the order of the requests and avoids a copy.
+2. The connection is resumed when `roles_changed` finds that the partitions are ready, or when the time is up.
+3. The request is handled again as if it had just arrived, so it passes through `hold` again.
+
+A request is never held beyond its own timeout. In addition, each partition has a *wait*, a period that starts with the
+first request for the partition and is shared by all later ones. Its length depends on what this broker knows:
 
 - `PENDING_LEADER_WAIT_S` if the cluster state names this broker as the leader.
-- `UNKNOWN_PARTITION_WAIT_S` if the partition is unknown here, because another broker may have seen it a few milliseconds
-  earlier.
+- `UNKNOWN_PARTITION_WAIT_S` if the partition is unknown here. Another broker may have seen a new partition a few
+  milliseconds earlier, and told the client about it.
 
-After that, requests for the partition fail immediately until this broker leads it. A log that cannot be opened must not
-delay a producer's writes to other partitions.
+Once the wait is over, requests for the partition fail immediately. Otherwise one log that cannot be opened would keep
+delaying a producer's writes to all other partitions on the same connection.
 """
 
 from __future__ import annotations
@@ -32,10 +39,13 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
 
 PENDING_LEADER_WAIT_S: Final = 15.0
+"""How long requests wait for this broker to open the log of a partition that it has been elected to lead."""
 UNKNOWN_PARTITION_WAIT_S: Final = 1.0
+"""How long requests wait for an unknown partition to appear. This is short, because the partition may not exist at all."""
 _WAIT_EXPIRY_S: Final = 60.0
 """Time after which an unsuccessful wait for a partition is forgotten, so that requests wait for it again."""
-_MAX_AWAITED: Final = 10_000
+_MAX_WAITS: Final = 10_000
+"""No new wait starts once this many are remembered, because clients can invent any number of topic names."""
 
 PartitionName = tuple[str | bytes, int]
 """A topic name or id, and a partition index."""
@@ -57,18 +67,26 @@ REQUESTED_PARTITIONS: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionNa
         (topic.name, index) for topic in body.topics for index in topic.partition_indexes
     ),
 }
-"""For each cold API that needs a leader, a function that lists the partitions of a request."""
+"""The APIs whose requests `api.dispatch` holds on behalf of their handlers.
+
+Each has a function that lists the partitions in a decoded request, because the APIs name their fields differently.
+"""
 
 
-class _Held(NamedTuple):
-    """A held request. The entry outlives the hold, so that a request which is held again keeps its deadline."""
+class _HeldRequest(NamedTuple):
+    """A request that is held, or was held and has been resumed.
+
+    The entry is kept after the connection resumes. If the same request must be held again, it keeps its first deadline.
+    """
 
     correlation_id: int
+    """Distinguishes a request that is held again from the connection's next request."""
     deadline: float
     """The time at which the request's own timeout ends."""
-    awaited: list[PartitionName]
+    unready_partitions: list[PartitionName]
+    """The partitions that the request waits for."""
     timer: asyncio.TimerHandle
-    """Resumes the connection. It is cancelled once the connection has been resumed."""
+    """Resumes the connection when the time is up. Every resumption cancels it, so a cancelled timer means "resumed"."""
 
 
 class HeldRequests:
@@ -77,11 +95,12 @@ class HeldRequests:
     def __init__(self, replicas: ReplicaManager, loop: asyncio.AbstractEventLoop) -> None:
         self._replicas = replicas
         self._loop = loop
-        self._held: dict[Connection, _Held] = {}
+        self._held: dict[Connection, _HeldRequest] = {}
         # Time of the first request for each partition that this broker does not lead yet.
-        self._awaited_since: dict[PartitionName, float] = {}
+        self._wait_started_at: dict[PartitionName, float] = {}
 
     def __len__(self) -> int:
+        """Return the number of requests that are held now, without those that have been resumed."""
         return sum(not held.timer.cancelled() for held in self._held.values())
 
     def hold(
@@ -91,72 +110,84 @@ class HeldRequests:
         partitions: Iterable[PartitionName],
         timeout_s: float,
     ) -> bool:
-        """Hold a request if it must wait for a partition, and return whether it does. If so, the caller returns `HOLD`.
+        """Hold a request if one of its partitions is not ready yet, and return whether the request is now held.
 
-        `timeout_s` is measured from the first time that this request was held.
+        If the result is True, the caller must return `HOLD` to the connection, which pauses it. Otherwise the caller
+        handles the request as usual. `timeout_s` is the request's own timeout, and counts from the first time that the
+        request was held.
         """
         if connection.listener.internal:
             return False  # brokers retry on their own, and request many partitions at once
         now = self._loop.time()
-        awaited = []
+        unready_partitions = []
         for name in partitions:
             wait_ends_at = self._track_wait(name, now)
             if wait_ends_at > now:
-                awaited.append(name)
-        former = self._held.pop(connection, None)
-        if former is not None:
-            former.timer.cancel()
-        if not awaited:
+                unready_partitions.append(name)
+        previous_hold = self._held.pop(connection, None)
+        if previous_hold is not None:
+            previous_hold.timer.cancel()
+        if not unready_partitions:
             return False
         deadline = now + timeout_s
-        if former is not None and former.correlation_id == correlation_id:
-            deadline = former.deadline  # the same request is held again
+        if previous_hold is not None and previous_hold.correlation_id == correlation_id:
+            deadline = previous_hold.deadline  # the same request is held again
         if deadline <= now:
             return False
-        last_wait_ends_at = max(self._track_wait(name, now) for name in awaited)
+        last_wait_ends_at = max(self._track_wait(name, now) for name in unready_partitions)
         timer = self._loop.call_at(min(deadline, last_wait_ends_at), self._resume, connection)
-        self._held[connection] = _Held(correlation_id, deadline, awaited, timer)
+        self._held[connection] = _HeldRequest(correlation_id, deadline, unready_partitions, timer)
         return True
 
     def _track_wait(self, name: PartitionName, now: float) -> float:
-        """Start, continue or end the wait for a partition. Return the time at which it ends, or 0 if there is none."""
+        """Return the time until which requests may wait for a partition, and update the record of its wait.
+
+        The first call for a partition that is not ready starts the wait. A result that is not after `now` means that
+        requests must not wait. It is the end of a wait that is over, or 0 if the partition has no wait.
+        """
         topic, index = name
         if self._replicas.is_about_to_lead(topic, index):
             max_wait_s = PENDING_LEADER_WAIT_S
         elif can_name_topic(topic) and self._replicas.may_be_new(topic, index):
-            # One wait per topic, because a producer may try each partition in turn.
+            # A producer may try each partition of an unknown topic in turn. With a wait for each partition, the delays
+            # would add up, so the partitions share one.
             name = (topic, _WHOLE_TOPIC)
             max_wait_s = UNKNOWN_PARTITION_WAIT_S
         else:
-            self._awaited_since.pop(name, None)
+            # Waiting would change nothing, for example because the partition is ready or has another leader.
+            self._wait_started_at.pop(name, None)
             return 0.0
-        since = self._awaited_since.get(name)
-        if since is None or now - since > _WAIT_EXPIRY_S:
-            if len(self._awaited_since) >= _MAX_AWAITED:
+        started_at = self._wait_started_at.get(name)
+        if started_at is None or now - started_at > _WAIT_EXPIRY_S:
+            if len(self._wait_started_at) >= _MAX_WAITS:
                 return 0.0
-            since = self._awaited_since[name] = now
-        return since + max_wait_s
+            started_at = self._wait_started_at[name] = now
+        return started_at + max_wait_s
 
     def roles_changed(self) -> None:
-        """Resume the requests that no longer have a partition to wait for."""
+        """Resume the requests that have nothing left to wait for. The broker calls this when its replicas change roles."""
         now = self._loop.time()
         for connection, held in list(self._held.items()):
             if held.timer.cancelled():
                 # The request has been resumed. Its entry is needed only until its deadline.
                 if held.deadline <= now:
                     del self._held[connection]
-            elif not any(self._track_wait(name, now) > now for name in held.awaited):
+            elif not any(self._track_wait(name, now) > now for name in held.unready_partitions):
                 self._resume(connection)
         self._forget_finished_waits(now)
 
     def _forget_finished_waits(self, now: float) -> None:
-        for name, since in list(self._awaited_since.items()):
+        """Forget the expired waits and those that have become needless, so that the next election gets a full wait.
+
+        The shared wait of an unknown topic belongs to no single partition, so it is kept until it expires.
+        """
+        for name, started_at in list(self._wait_started_at.items()):
             topic, index = name
-            if now - since > _WAIT_EXPIRY_S:
-                del self._awaited_since[name]
+            if now - started_at > _WAIT_EXPIRY_S:
+                del self._wait_started_at[name]
                 continue
             if index != _WHOLE_TOPIC and not self._replicas.is_about_to_lead(topic, index):
-                del self._awaited_since[name]
+                del self._wait_started_at[name]
 
     def _resume(self, connection: Connection) -> None:
         self._held[connection].timer.cancel()

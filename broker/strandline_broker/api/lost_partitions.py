@@ -1,8 +1,18 @@
-"""Lets the handlers describe lost partitions as unavailable instead of deleted (design section 11.9).
+"""Lets Metadata and DescribeTopicPartitions report lost partitions as unavailable instead of deleted.
 
-A partition is *lost* if its PartitionSet has disappeared from the store although its topic was not deleted. The view then
-omits the partition, or the whole topic if slice 0 is lost. If clients saw that, producers would fail the records of an
-unknown topic, and would send keys to other partitions if a topic shrank. `ClusterCache.is_lost` finds the omitted topics.
+The cluster store keeps the state of a topic's partitions in PartitionSet objects. Each holds one *slice* of up to
+`SLICE_SIZE` partitions. A slice is *lost* if its object has disappeared from the store although the topic was not deleted.
+The *view*, which is this broker's copy of the store, then ends the topic before that slice:
+
+    slice 0: partitions   0-99    stored    in the view
+    slice 1: partitions 100-199   lost      omitted
+    slice 2: partitions 200-249   stored    omitted, because it follows a lost slice
+
+If clients were told that this topic has 100 partitions, producers would send keys to other partitions than before. The
+handlers therefore list partitions 100 to 249 too, without a leader, and `omitted_partitions` finds that range.
+
+If slice 0 is lost, the view omits the whole topic. Producers would fail the records of an unknown topic, so the handlers
+recognize that case with `ClusterCache.is_lost`. Design section 11.9 has the background.
 """
 
 from __future__ import annotations
@@ -20,10 +30,11 @@ UNKNOWN_EPOCH: Final = -1
 
 
 def omitted_partitions(view: ClusterView, topic: TopicView) -> range:
-    """Return the partitions that a topic's view lacks: those of its first lost slice and of all later slices."""
+    """Return the indexes of the partitions that a topic has but the view omits. The range is empty if nothing is lost."""
     end = topic.partition_count
     slice_index = len(topic.slices)
-    # Only a full slice can have a successor.
+    # Only a full slice can have a successor, so continue while all slices so far are full. A partial or nonexistent slice
+    # leaves `end` below the start of the next slice, which ends the loop.
     while end == slice_index * SLICE_SIZE:
         end += _slice_length(view, partition_set_name(topic.topic_name, topic.topic_id, slice_index))
         slice_index += 1
@@ -35,7 +46,8 @@ def _slice_length(view: ClusterView, name: str) -> int:
     stored = view.objects(PARTITION_SET).get(name)
     if isinstance(stored, PartitionSet):
         return len(stored.partitions)
-    lost = view.provenance.lost_slice(name)
-    if lost is None:
+    # The view keeps the JSON of a PartitionSet that has disappeared.
+    lost_json = view.provenance.lost_slice(name)
+    if lost_json is None:
         return 0
-    return len(orjson.loads(lost)["spec"]["partitions"])
+    return len(orjson.loads(lost_json)["spec"]["partitions"])

@@ -1,15 +1,23 @@
-"""Reports the partitions on which Produce or Fetch requests keep failing or hanging, whatever the cause (design 4.1).
+"""Reports the partitions on which Produce or Fetch requests keep failing or hanging, whatever the cause.
 
-Handlers record each failure that `api.error_causes` assigns to the cluster in a `Failures` table. `OutcomeWatch` empties
-the tables every few seconds and joins their entries into *streaks*. A streak that lasts `REPORT_AFTER_S` is a problem.
-Requests that succeed record nothing, so the end of a streak is inferred:
+A check for one particular fault misses the faults that it was not written for. This module watches what happens to the
+requests of clients instead (design 4.1):
 
-    request   a streak is per          it ends when
-    Produce   partition                the high watermark advances, or nothing fails for `PRODUCE_QUIET_S`
-    Fetch     partition and offset     the bucket serves that offset, or nothing fails for `FETCH_QUIET_S`
+1. A handler records each failed or hanging request in a `Failures` table. An error counts only if `api.error_causes` blames
+   the cluster for it, and not the client.
+2. Every `CHECK_INTERVAL_S`, `OutcomeWatch` empties the tables. It joins repeated failures of the same *target* into a
+   *streak*. The target of a Produce request is a partition. The target of a Fetch request is an offset in a partition, so a
+   consumer that is stuck at one offset is reported even while other consumers read the end of the log.
+3. A streak that lasts `REPORT_AFTER_S` is reported as a problem of the partition, until the streak ends.
 
-A coordinator's writes to its internal partition count as Produce requests. A consumer that cannot get past one offset is
-reported even while other consumers read the end of the log.
+Ordinary successful requests record nothing, so the end of a streak must be inferred:
+
+    request   the streak ends when
+    Produce   the high watermark advances, or nothing fails for `PRODUCE_QUIET_S`
+    Fetch     the records at that offset arrive from the bucket, or nothing fails for `FETCH_QUIET_S`
+
+The *bucket* is the object store that holds the older records of tiered topics. A streak also ends when this broker stops
+leading the partition. A coordinator's writes to its partition of an internal topic count as Produce requests.
 """
 
 from __future__ import annotations
@@ -31,15 +39,20 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 CHECK_INTERVAL_S: Final = 2.0
+"""The time between two calls of `OutcomeWatch.check`."""
 REPORT_AFTER_S: Final = 20.0
-"""Longer than a failover, so that the errors during one are not reported."""
+"""How long a streak must last to be reported. This is longer than a failover, whose errors are expected."""
 MIN_FAILED_CHECKS: Final = 3
-"""Two isolated failures are not a streak."""
+"""How many checks must have found a failure. Two isolated failures that are far apart must not be reported."""
 PRODUCE_QUIET_S: Final = 45.0
-"""Longer than the request timeout of Kafka's producers, which is the longest pause between two failures."""
+"""The time without a failure that ends a streak of Produce requests.
+
+It is longer than the request timeout of Kafka's producers, which is the longest pause between two failures.
+"""
 FETCH_QUIET_S: Final = 15.0
+"""The time without a failure that ends a streak of Fetch requests."""
 MAX_TRACKED: Final = 20_000
-"""The size limit of each table of failures, and of the streaks."""
+"""The most targets in each table of failures, and the most streaks. Further ones are ignored, which limits the memory."""
 PRODUCE: Final = -1
 """Takes the place of the offset in the key of a Produce failure."""
 
@@ -49,13 +62,16 @@ _LACK_OF_REPLICAS: Final = frozenset(
 
 
 class _Failure(NamedTuple):
+    """The text of the problem that is reported if a failure persists."""
+
     cause: str
+    """What clients experience, such as "Produce requests fail with KAFKA_STORAGE_ERROR"."""
     next_step: str = ""
-    """Empty for the usual advice of `RequestsFailing`."""
+    """What the administrator should do. An empty string selects the usual advice of `RequestsFailing`."""
 
 
 class _Target(NamedTuple):
-    """What a streak is about."""
+    """What a request has tried to do: append to a partition, or read from one of its offsets."""
 
     partition: Partition
     offset: int
@@ -66,7 +82,7 @@ class Failures:
     """The requests that have failed or hung since the last check, each with its first cause."""
 
     def __init__(self) -> None:
-        # None means that the target was served after all.
+        # The first failure of each target. The value None is not a failure: `fetch_served` stores it to end a streak.
         self._causes: dict[_Target, _Failure | None] = {}
 
     def produce_failed(self, partition: Partition, code: ErrorCode, message: str = "") -> None:
@@ -81,7 +97,8 @@ class Failures:
 
     def _append_failed(self, partition: Partition, effect: str, code: ErrorCode, message: str) -> None:
         cause = cause_of(ApiKey.PRODUCE, code)
-        # PartitionsUnderMinIsr already names this cause.
+        # If the ISR is too small, the problem PartitionsUnderMinIsr is already reported. It names the cause, so a second
+        # problem for the same partition would add nothing.
         is_under_min_isr = code in _LACK_OF_REPLICAS and partition.isr_size < partition.min_isr
         if cause.at_leader is Blame.CLUSTER and not is_under_min_isr:
             self._record(partition, PRODUCE, f"{effect} with {_describe(code, message)}", cause.next_step)
@@ -109,7 +126,7 @@ class Failures:
         self._record(partition, offset, "Fetch requests hang, because the bucket does not return the records")
 
     def fetch_served(self, partition: Partition, offset: int) -> None:
-        """Record that the records at an offset have arrived from the bucket."""
+        """Record that the records at an offset have arrived from the bucket, which ends the streak of that offset."""
         if len(self._causes) < MAX_TRACKED:
             self._causes[_Target(partition, offset)] = None
 
@@ -118,7 +135,7 @@ class Failures:
             self._causes.setdefault(_Target(partition, offset), _Failure(cause, next_step))
 
     def take(self) -> dict[_Target, _Failure | None]:
-        """Return the entries and empty the table."""
+        """Return the failure of each target, or None for a target that was served after all, and empty the table."""
         causes, self._causes = self._causes, {}
         return causes
 
@@ -136,8 +153,11 @@ class _Streak:
     high_watermark: int
     """The partition's high watermark at the first failure."""
     first_at: float
+    """The monotonic time of the check that found the first failure."""
     last_at: float
+    """The monotonic time of the check that found the latest failure."""
     failed_checks: int = 0
+    """How many times a check has found a failure. The failed requests in one table count as one."""
 
     @property
     def is_reportable(self) -> bool:
@@ -146,7 +166,10 @@ class _Streak:
 
 
 class OutcomeWatch:
-    """Turns failures into problems. `is_led` returns whether the cluster state names this broker as the leader."""
+    """Tracks the streaks of one broker, and reports the long ones to `problems`.
+
+    `is_led` returns whether the cluster state names this broker as a partition's leader. Other partitions have no streaks.
+    """
 
     def __init__(self, problems: Problems, is_led: Callable[[PartitionId], bool], clock: Clock) -> None:
         self._problems = problems
@@ -156,7 +179,7 @@ class OutcomeWatch:
         self._reported: set[PartitionId] = set()
 
     def check(self, *tables: Failures) -> None:
-        """Add the new failures to the streaks, and report or clear the problems."""
+        """Drop the streaks that have ended, move the new failures from `tables` into streaks, and update the problems."""
         now = self._clock.monotonic()
         self._streaks = {
             target: streak
@@ -165,7 +188,7 @@ class OutcomeWatch:
         }
         for table in tables:
             for target, failure in table.take().items():
-                self._extend(target, failure, now)
+                self._update_streak(target, failure, now)
         self._update_problems()
 
     def _update_problems(self) -> None:
@@ -183,6 +206,7 @@ class OutcomeWatch:
         self._reported = set(failing)
 
     def _is_ongoing(self, target: _Target, streak: _Streak, now: float) -> bool:
+        """Return whether a streak continues, by the rules in the module docstring."""
         if not self._is_led(_id_of(target.partition)):
             return False
         if target.offset != PRODUCE:
@@ -190,7 +214,7 @@ class OutcomeWatch:
         has_progressed = target.partition.high_watermark != streak.high_watermark
         return not has_progressed and now - streak.last_at < PRODUCE_QUIET_S
 
-    def _extend(self, target: _Target, failure: _Failure | None, now: float) -> None:
+    def _update_streak(self, target: _Target, failure: _Failure | None, now: float) -> None:
         """Add a failure to the target's streak, or end the streak if `failure` is None."""
         if failure is None:
             self._streaks.pop(target, None)

@@ -1,11 +1,17 @@
-"""Applies the admin requests that no Topic object can express, by writing PartitionSets directly.
+"""Applies the admin requests that change the state of partitions directly, without the operator.
 
-A PartitionSet holds one *slice* of a topic's partitions. Two kinds of requests change it, with the compare-and-swap that
-`api.changes` describes:
+Most admin requests edit a topic's Topic object in the cluster store, and the operator then updates the topic's
+PartitionSets. A PartitionSet is the stored object with the leaders, replicas and settings of one *slice* of the topic,
+which is a range of consecutive partitions. Two kinds of requests cannot go through a Topic, so the broker writes the
+PartitionSet itself:
 
-- Elections and reassignments, which are not part of a Topic's spec.
-- The throttles of internal topics, which have no Topic object. `kafka-reassign-partitions --throttle` sets and later clears
-  throttles on every topic that it moves.
+- Elections and reassignments (`change_partitions`), because a Topic's spec has no fields for them.
+- Replication throttles of internal topics (`change_internal_topic`), because these topics have no Topic object.
+  `kafka-reassign-partitions --throttle` sets and later clears throttles on every topic that it moves.
+
+Other brokers and the operator write to the same objects. Each change therefore reads the latest PartitionSet, lets a
+callback of the handler decide on the new state, and writes that state only if the old one is unchanged. After a conflict it
+starts again, so a callback may run several times. `api.changes` describes this compare-and-swap.
 """
 
 from __future__ import annotations
@@ -25,9 +31,13 @@ from strandline_cluster.patches import patch_partitions, patch_topic_epoch
 from strandline_cluster.store import Invalid, NotFound
 
 DecidePartition = Callable[[PartitionSet, int], PartitionState]
-"""Computes the new state of the partition with the given index. Returns the identical object if nothing changes."""
+"""Computes the new state of the partition with the given index, from the latest PartitionSet.
+
+It returns the partition's current state object if nothing changes, and raises KafkaError to reject the change.
+"""
 
 _THROTTLES = frozenset(("follower.replication.throttled.replicas", "leader.replication.throttled.replicas"))
+"""The only settings of an internal topic that a client may change."""
 
 
 class _Decisions(NamedTuple):
@@ -40,23 +50,27 @@ class _Decisions(NamedTuple):
 
 
 async def change_partitions(
-    broker: BrokerApi, part: PartitionSet, items: Mapping[int, DecidePartition], *, guarded: bool
+    broker: BrokerApi, partition_set: PartitionSet, callbacks: Mapping[int, DecidePartition], *, guarded: bool
 ) -> dict[int, KafkaError | None]:
-    """Change partitions of one slice in a single write, and return the error or None for each partition index.
+    """Change some partitions of one slice in a single write, and wait briefly until this broker sees the change.
 
-    `items` has the callback for each partition index. If `guarded` is set, `Cluster.spec.kafkaAdmin` must allow clients to
-    change the topic.
+    `callbacks` has the callback for each partition index. The result has the error for each index, or None for success. A
+    callback that raises fails only its own partition, whereas a failed write fails all of them.
+
+    Set `guarded` if `Cluster.spec.kafkaAdmin` must allow clients to change this topic. Reassignments need that permission,
+    and elections do not.
     """
 
     async def attempt() -> _Decisions:
-        stored = PartitionSet.from_object(await broker.store.get(PARTITION_SET, part.name))
-        if stored.uid != part.uid or stored.deleting:
-            raise NotFound(part.name)
-        decisions = _decide_each(stored, items)
+        stored = PartitionSet.from_object(await broker.store.get(PARTITION_SET, partition_set.name))
+        # An object with another uid has only the same name. The slice that the request refers to is gone.
+        if stored.uid != partition_set.uid or stored.deleting:
+            raise NotFound(partition_set.name)
+        decisions = _decide_each(stored, callbacks)
         if not decisions.new_states:
             return decisions
         if guarded:
-            topic_object = await find_topic(broker.store, broker.view.cluster_name, part.topic_name)
+            topic_object = await find_topic(broker.store, broker.view.cluster_name, partition_set.topic_name)
             check_change(broker.view, topic_object)
         tests, operations = patch_partitions(stored, decisions.new_states)
         await broker.store.patch_if(
@@ -65,35 +79,39 @@ async def change_partitions(
         return decisions
 
     try:
-        errors, new_states = await run_change(part.topic_name, attempt)
+        errors, new_states = await run_change(partition_set.topic_name, attempt)
     except KafkaError as rejection:
-        return dict.fromkeys(items, rejection)
+        return dict.fromkeys(callbacks, rejection)
     except NotFound:
         deleted = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The topic is being deleted.")
-        return dict.fromkeys(items, deleted)
+        return dict.fromkeys(callbacks, deleted)
     except Invalid as error:
-        return dict.fromkeys(items, KafkaError(ErrorCode.INVALID_REQUEST, str(error)))
+        return dict.fromkeys(callbacks, KafkaError(ErrorCode.INVALID_REQUEST, str(error)))
     if new_states:
-        await wait_until_seen(broker, lambda view: _shows_states(view, part.topic_name, new_states))
+        await wait_until_seen(broker, lambda view: _has_caught_up(view, partition_set.topic_name, new_states))
     return errors
 
 
-def _decide_each(part: PartitionSet, items: Mapping[int, DecidePartition]) -> _Decisions:
+def _decide_each(partition_set: PartitionSet, callbacks: Mapping[int, DecidePartition]) -> _Decisions:
+    """Run each partition's callback, and collect the errors and the changed states. Nothing is written."""
     decisions = _Decisions(errors={}, new_states={})
-    for index, decide in items.items():
+    for index, decide in callbacks.items():
         try:
-            new_state = decide(part, index)
+            new_state = decide(partition_set, index)
         except KafkaError as rejection:
             decisions.errors[index] = rejection
             continue
         decisions.errors[index] = None
-        if new_state is not part.partition(index):
+        if new_state is not partition_set.partition(index):
             decisions.new_states[index] = new_state
     return decisions
 
 
-def _shows_states(view: ClusterCache, topic_name: str, written: Mapping[int, PartitionState]) -> bool:
-    """Return whether the view has caught up with the written states. A partition that it lacks counts as caught up."""
+def _has_caught_up(view: ClusterCache, topic_name: str, written: Mapping[int, PartitionState]) -> bool:
+    """Return whether `view`, this broker's copy of the store, shows the written states or later ones.
+
+    Every change raises a partition's epoch. A partition that the view no longer has is not worth waiting for.
+    """
     for index, written_state in written.items():
         state = view.partition(topic_name, index)
         if state is not None and state.partition_epoch < written_state.partition_epoch:
@@ -104,23 +122,30 @@ def _shows_states(view: ClusterCache, topic_name: str, written: Mapping[int, Par
 async def change_internal_topic(
     broker: BrokerApi, topic: TopicView, decide: DecideConfigs, *, validate_only: bool
 ) -> None:
-    """Change the throttles of an internal topic. Other settings may be repeated but not changed.
+    """Change the replication throttles of an internal topic, one slice at a time.
+
+    `decide` computes the requested settings from the current ones. It may repeat the values of other settings, but must not
+    change them. With `validate_only`, the checks run and nothing is written.
 
     Raises KafkaError: the error of `decide`, POLICY_VIOLATION, UNKNOWN_TOPIC_OR_PARTITION or REQUEST_TIMED_OUT.
     """
-    for part in topic.slices:
-        if not _changes_throttles(part, decide(part.config)):
+    for partition_set in topic.slices:
+        if not _changes_throttles(partition_set, decide(partition_set.config)):
             continue
+        # An internal topic serves all clients, so the policy is the same as for topic defaults: `kafkaAdmin` must be `All`.
         check_defaults(broker.view)
         if validate_only:
             continue
         try:
-            await run_change(part.topic_name, partial(_write_throttles, broker, part.name, decide))
+            await run_change(
+                partition_set.topic_name, partial(_write_throttles, broker, partition_set.name, decide)
+            )
         except NotFound as error:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION) from error
 
 
 async def _write_throttles(broker: BrokerApi, slice_name: str, decide: DecideConfigs) -> None:
+    """Make one attempt to store the throttles. `decide` runs again, because the stored slice may be newer than the view."""
     stored = PartitionSet.from_object(await broker.store.get(PARTITION_SET, slice_name))
     new = decide(stored.config)
     if _changes_throttles(stored, new):
@@ -130,11 +155,15 @@ async def _write_throttles(broker: BrokerApi, slice_name: str, decide: DecideCon
         )
 
 
-def _changes_throttles(part: PartitionSet, new: Mapping[str, str]) -> bool:
+def _changes_throttles(partition_set: PartitionSet, new: Mapping[str, str]) -> bool:
     """Return whether `new` changes a throttle. Raises KafkaError if it changes any other setting."""
-    changed = {name for name in part.config.keys() | new.keys() if part.config.get(name) != new.get(name)}
+    changed = {
+        name
+        for name in partition_set.config.keys() | new.keys()
+        if partition_set.config.get(name) != new.get(name)
+    }
     if not changed <= _THROTTLES:
         raise KafkaError(
-            ErrorCode.POLICY_VIOLATION, f"{part.topic_name} is internal; the cluster configures it"
+            ErrorCode.POLICY_VIOLATION, f"{partition_set.topic_name} is internal; the cluster configures it"
         )
     return bool(changed)

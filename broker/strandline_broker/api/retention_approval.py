@@ -1,8 +1,17 @@
-"""Approves the changes of retention that Kafka clients request, so that they apply at once as in Kafka (design 4.5). Pure.
+"""Makes a change of retention apply at once if a Kafka client has requested it, as it would in Kafka.
 
-Clients and manifests write the same fields, and the operator delays a shorter retention during the Cluster's
-`retentionGracePeriod`. A request therefore stores an approval in the same write as its change. The approval names only the
-request's own settings, because a manifest's change of another setting may be pending.
+A shorter retention deletes records permanently. The operator therefore delays such a change for the Cluster's
+`retentionGracePeriod`, which leaves time to correct a mistake in a manifest. A change skips the delay if it has an
+*approval*, an annotation that lists the new values:
+
+    strandline.io/approve-retention: retention.ms=86400000
+
+Kafka clients expect no delay, but their requests write the same fields as manifests do, so the operator cannot tell the two
+apart. A request therefore stores an approval in the same write as its change. The approval lists only the request's own
+settings, because a manifest's change of another setting may be pending and must keep its delay.
+
+For one topic, `settings_to_approve` selects the values and `approve_on_topic` builds the patch. For the defaults of all
+topics, `approve_defaults` does both. The caller writes the patch; nothing here does I/O. See also design section 4.5.
 """
 
 from __future__ import annotations
@@ -40,17 +49,22 @@ def settings_to_approve(
     changed: Collection[str],
     requested: Collection[str],
 ) -> dict[str, str]:
-    """Return the retention settings that a request for a topic approves.
+    """Return the retention settings, with their new values, that a request to configure a topic approves.
 
-    `wanted` is the config that the operator derives from the request. `changed` are the keys of `spec.config` that the
-    request changes, and `requested` are all keys in the request.
+    - `stored` is a PartitionSet of the topic, which has the settings that are in effect now.
+    - `wanted` is the config that the operator derives from the request.
+    - `changed` are the keys of the Topic's `spec.config` that the request changes.
+    - `requested` are all keys in the request, including those whose value the Topic already has.
+
+    The result is empty if the Cluster has no grace period and the topic has no delayed change.
     """
     if not grace_period_ms(view) and not stored.pending_retention:
         return {}
     current = retention_of(stored.config)
     approved = {}
     for name, value in retention_of(wanted).items():
-        # A request that repeats a value which is not in effect yet approves that value too.
+        # A manifest may have set this value already, so that the request changes nothing in the Topic. If the value is
+        # still being delayed, the client nevertheless expects it to apply now.
         repeats_pending_value = name in requested and value != current[name]
         if name in changed or repeats_pending_value:
             approved[name] = value
@@ -58,24 +72,34 @@ def settings_to_approve(
 
 
 def approve_on_topic(topic: Topic, settings: Mapping[str, str]) -> list[Operation]:
-    """Return the operations that add settings to a Topic's approval. The write must test the resource version."""
+    """Return the JSON patch operations that add `settings` to a Topic's approval.
+
+    The operations replace the whole annotation. The write must therefore test the Topic's resource version, or it could
+    overwrite a concurrent approval.
+    """
     if not settings:
         return []
     annotations = topic.meta.annotations
     old = annotations.get(ANNOTATION_APPROVE_RETENTION, "")
     new = _extend_approval(old, settings)
-    # The old value is not passed, so that the operation is never empty and the request waits for the operator.
+    # Given the real old value, `patch_annotation` would return no operation if the approval is already there. The request
+    # would then look like one that changes nothing, and would not wait for the operator to apply the value.
     patch = patch_annotation(ANNOTATION_APPROVE_RETENTION, "", new, has_annotations=bool(annotations))
     return patch.operations
 
 
 def approve_defaults(view: ClusterObjects, state: ClusterState, for_all: Mapping[str, str]) -> Patch:
-    """Return the patch that approves the topic defaults which change if `for_all` becomes the config of all brokers."""
+    """Return the patch of the ClusterState that approves a request's changes to the default retention of topics.
+
+    Clients change topic defaults through the dynamic config that all brokers share, and `for_all` is the new content of
+    that config. The patch is empty if no retention default changes, or if the Cluster has no grace period.
+    """
     after = replace(state, broker_configs={ALL_BROKERS: dict(for_all)})
     old_defaults, new_defaults = broker_config.topic_defaults(state), broker_config.topic_defaults(after)
     changed = [name for name in RETENTION_SETTINGS if old_defaults.get(name) != new_defaults.get(name)]
     if not changed or not grace_period_ms(view):
         return Patch([], [])
+    # If the request removes a dynamic default, the static default applies again, and that is the value to approve.
     effective = retention_of({**config_defaults(view).static, **new_defaults})
     approval = _extend_approval(state.approved_defaults, {name: effective[name] for name in changed})
     return patch_annotation(
@@ -84,7 +108,10 @@ def approve_defaults(view: ClusterObjects, state: ClusterState, for_all: Mapping
 
 
 def _extend_approval(approval: str, settings: Mapping[str, str]) -> str:
-    """Add settings to an approval. Its entries for other settings stay, because they may not have been used yet."""
+    """Return the text of an approval with `settings` added.
+
+    Its entries for other retention settings are kept, because the operator may not have applied those changes yet.
+    """
     kept = [
         entry
         for entry in parse_approval(approval)

@@ -1,14 +1,24 @@
-"""Runs the SASL state machine of `security.session` for the connections of SASL listeners.
+"""Authenticates the connections of SASL listeners, and keeps their requests from the handlers until they succeed.
 
-Each new connection gets a `SaslGate` as its `context`. `api.dispatch` consults the gate for every frame, and the
-SaslHandshake and SaslAuthenticate handlers pass it their decoded requests. The gate is removed after authentication, unless
-the session can expire. A connection without a gate needs no further authentication.
+`security.session` has the SASL state machine, which does no I/O. This module adds the timers, threads and responses. A
+broker's `SaslAuthenticator` gives each new connection a *gate* (`SaslGate`), which is stored as the connection's `context`:
 
-- Key derivations (PLAIN) run in a thread while the connection is muted. If their short queue is full, the connection is
-  closed without a response, because clients retry after a disconnect but not after an authentication error.
-- After a failure, the response and the close are delayed without blocking other connections.
-- An unauthenticated connection may send only small requests, and only for a limited time. As in Kafka, it may send
-  ApiVersions once, or twice if the first request had an unsupported version.
+1. `api.dispatch` shows each frame to the gate. The gate lets ApiVersions, SaslHandshake and SaslAuthenticate through, and
+   closes the connection after any other request.
+2. The client chooses a mechanism with SaslHandshake.
+3. Client and broker exchange *tokens*, the messages of that mechanism, in SaslAuthenticate requests. After SaslHandshake v0
+   they exchange *raw tokens* instead, which have no Kafka header, so the gate handles those frames itself.
+4. On success, the connection gets its principal and the gate is removed. If the session can expire, the gate stays and
+   closes the connection at its first request after the expiry, unless that request starts a re-authentication.
+
+Unauthenticated clients must not be able to exhaust the broker:
+
+- They may send only small requests, and only for a limited time. As in Kafka, they may send ApiVersions once, or twice if
+  the first request had an unsupported version.
+- A *check* verifies a password of the mechanism PLAIN by deriving a key from it. That takes milliseconds, so it runs in a
+  thread while the connection waits. If too many checks are queued, the connection is closed without a response, because
+  clients retry after a disconnect but not after an authentication error.
+- The response to a failed attempt is delayed, which slows down password guessing.
 """
 
 from __future__ import annotations
@@ -73,7 +83,7 @@ class SaslSettings:
 
 
 class SaslAuthenticator:
-    """Authentication on the SASL listeners of one broker."""
+    """Creates the gates of a broker's connections, and holds what they share: users, settings and the queue of checks."""
 
     def __init__(
         self,
@@ -85,7 +95,11 @@ class SaslAuthenticator:
         executor: Executor,
         verifier: Callable[[], Verifier | None] = lambda: None,
     ) -> None:
-        """`users` and `verifier` return the current users and token verifier. `executor` runs key derivations."""
+        """Create the authenticator on the running event loop.
+
+        `users` and `verifier` are functions, because the users and the verifier of OAuth tokens can change while the broker
+        runs. `verifier` returns None if there is none. `executor` runs the password checks.
+        """
         self.settings = settings
         self.users = users
         self.clock = clock
@@ -118,6 +132,10 @@ class SaslAuthenticator:
             del self.checks_from[address]
 
     def _handle_http(self, connection: Connection, request: bytes) -> bytes | None:
+        """Respond to an HTTP request for an OAuth token, which a listener with OAUTHBEARER accepts on its Kafka port.
+
+        `request` holds the bytes received so far. The result is None while the request is incomplete.
+        """
         from strandline_broker.security.oauth import handle_token_request
 
         on_rejected = partial(connection.record_failed_authentication, "token request")
@@ -125,7 +143,11 @@ class SaslAuthenticator:
 
 
 class SaslGate:
-    """The authentication of one connection."""
+    """Decides which requests one connection may send, and takes the connection through its authentication.
+
+    A method that handles a frame returns the response, a `Pending` if the response follows later, or None if there is no
+    response. Creating a gate lowers the connection's request size limit and starts the authentication timeout.
+    """
 
     __slots__ = (
         "_api_versions_left",
@@ -178,7 +200,7 @@ class SaslGate:
             return self._session.expired(self._now()) and _api_key(frame) != _HANDSHAKE
         if state is SessionState.NEW and _api_key(frame) == _API_VERSIONS and self._api_versions_left:
             if _api_version(frame) <= _MAX_API_VERSIONS_VERSION:
-                self._api_versions_left = 0
+                self._api_versions_left = 0  # this request succeeds, so the client needs no second one
             else:
                 self._api_versions_left -= 1  # the client may retry with a supported version
             return False
@@ -198,7 +220,7 @@ class SaslGate:
         if _api_key(frame) == _API_VERSIONS:
             text = "a second API_VERSIONS request before authentication"
         else:
-            text = f"{_name_of(_api_key(frame))} before authentication: check security.protocol of the client"
+            text = f"{_describe_request(_api_key(frame))} before authentication: check security.protocol of the client"
         self._fail(pending, None, CloseReason.UNAUTHENTICATED, text)
         return pending
 
@@ -241,10 +263,14 @@ class SaslGate:
         return self._authenticator.clock.monotonic()
 
     def _handle_token(self, token: bytes, encode: _Encode) -> Response | Pending | None:
+        """Pass a client's token to the state machine, and then accept it, reject it or start a password check.
+
+        `encode` builds the response, which differs between SaslAuthenticate and raw tokens.
+        """
         result = self._session.token(token, now=self._now())
         if isinstance(result, Check):
             return self._start_check(result, encode)
-        if result.closing is None:
+        if result.closing is None:  # otherwise it is the reason for closing the connection
             return self._accept(result, encode)
         pending = Pending(mute=True)
         self._fail(pending, encode(result), CloseReason.AUTHENTICATION_FAILED, result.closing)
@@ -256,6 +282,7 @@ class SaslGate:
         address = self._connection.peer[0]
         limit = authenticator.settings.max_waiting_checks
         from_address = authenticator.checks_from[address]
+        # One address gets only half of the queue, so that a single client cannot lock out all others.
         if authenticator.checks >= limit or from_address >= limit // 2:
             text = f"{authenticator.checks} authentications are already queued, {from_address} of them from this address"
             self._connection.close(text, CloseReason.LOGIN_LIMIT)
@@ -276,6 +303,7 @@ class SaslGate:
     def _finish_check(
         self, future: asyncio.Future[Success | Failure], pending: Pending, encode: _Encode
     ) -> None:
+        """Pass the result of a password check to the state machine, and respond to the request that waits as `pending`."""
         error = future.exception()
         if error is not None:
             logger.error("cannot verify a password", exc_info=error)
@@ -292,7 +320,8 @@ class SaslGate:
         session = self._session
         connection = self._connection
         if session.state is SessionState.AUTHENTICATED:
-            # The subject of an OAuth token does not have to be a known user.
+            # The exchange has used the users as they were at its start, and this user may have been removed since. OAuth is
+            # exempt, because the subject of a token does not have to be a known user.
             if session.mechanism != OAUTHBEARER and session.name not in self._authenticator.users():
                 text = f"user {session.name!r} was removed"
                 connection.record_failed_authentication("SASL", text, session.name)
@@ -308,11 +337,17 @@ class SaslGate:
         return encode(result)
 
     def _fail(self, pending: Pending, response: bytes | None, kind: CloseReason, reason: str) -> None:
-        """Respond and close after a delay, which slows down password guessing without affecting other connections."""
+        """Record a failed authentication, and respond and close the connection after a delay.
+
+        The delay slows down password guessing. It uses a timer, so other connections are not affected, and `pending` keeps
+        this connection from sending further requests meanwhile. If `response` is None, the connection is closed without
+        one.
+        """
         # Record the failure now, because the client may disconnect during the delay.
         operation = "SASL" if self._session.name is None else "SASL reauthentication"
         self._connection.record_failed_authentication(operation, reason, self._session.rejected_name)
-        # `reason` may quote the client, so the mechanism is noted instead. It is always one that the listener offers.
+        # The detail is shown in the listener's status. `reason` is unsuitable there, because it may quote arbitrary text
+        # from the client. The mechanism is safe, because it is always one that the listener offers.
         detail = self._session.mechanism
         if kind is CloseReason.AUTHENTICATION_FAILED and not detail:
             detail = "no enabled mechanism was requested"
@@ -342,6 +377,7 @@ def _encode_raw(result: TokenResult) -> bytes | None:
 
 
 def _api_key(frame: memoryview) -> int:
+    """Return the API key of a frame without decoding it. Every request starts with its key and version, as two int16."""
     return int.from_bytes(frame[:2], signed=True)
 
 
@@ -349,7 +385,7 @@ def _api_version(frame: memoryview) -> int:
     return int.from_bytes(frame[2:4], signed=True)
 
 
-def _name_of(api_key: int) -> str:
+def _describe_request(api_key: int) -> str:
     try:
         return f"a {ApiKey(api_key).name} request"
     except ValueError:

@@ -3,6 +3,12 @@
 A row states how `api.dispatch` calls the API's handler, and which permissions a client needs. The handler is the module in
 `api.handlers` that is named after the API key, such as `list_offsets` for `ApiKey.LIST_OFFSETS`.
 
+For example, this row says that a client needs two permissions, Read on the group and Read on each topic:
+
+    ApiKey.OFFSET_COMMIT: _api(_COLD, READ_GROUP, READ_TOPIC)
+
+With `_any_of`, one of several permissions is enough. A row without permissions is open to every client.
+
 A row does not enforce its permissions. The handler must check them, because only the handler knows which resources a
 request names.
 """
@@ -46,19 +52,23 @@ Alternatives: TypeAlias = tuple[AccessRequirement, ...]
 
 
 class HandlerKind(Enum):
-    """How the dispatcher calls a handler."""
+    """How the dispatcher calls a handler. The more frequent an API's requests are, the more specialized its handler is.
+
+    A *frame* is the undecoded bytes of one request.
+    """
 
     HOT = auto()
-    """The dispatcher has an optimized code path for this API."""
+    """An API that transfers or acknowledges records. The dispatcher has an optimized code path for each of these."""
     FRAME = auto()
     """An object that decodes raw frames, and responds from cached bytes where possible (`dispatch.FrameHandler`)."""
     LAZY_FRAME = auto()
     """A frame handler that is created on first use, by its module's `create_handler(broker)`."""
     COLD = auto()
-    """A module with a function `handle(broker, request)`. `wire.cold` decodes the request and encodes the response.
+    """The usual kind: a module with a function `handle(broker, request)`. Importing it on first use keeps startup fast.
 
-    The function returns a mapping, a coroutine, or a `Pending` that is completed later. The connection is muted while a
-    coroutine waits. The module is imported on first use to keep startup fast.
+    The generic codec in `wire.cold` decodes the request and encodes the response. The function returns the fields of the
+    response as a mapping. If it must wait, it returns a coroutine, or a `Pending` that is completed later. The connection
+    handles no further request while a coroutine waits.
     """
 
 
@@ -67,11 +77,15 @@ class ServedApi(NamedTuple):
 
     kind: HandlerKind
     permissions: tuple[Alternatives, ...]
-    """The client must satisfy every entry, on the resources that its request names."""
+    """The client needs one permission from each entry, on the resources that its request names."""
 
     @property
     def topic_permission(self) -> AccessRequirement:
-        """The permission that the API requires on each topic. Only for APIs that have such a permission."""
+        """The permission that the API requires on each topic. Raises AssertionError if the API requires none.
+
+        The dispatcher checks it before it delays a request for a partition that is not ready (`api.held_requests`), so that
+        an unauthorized request fails at once.
+        """
         for alternatives in self.permissions:
             for permission in alternatives:
                 if permission.resource_type is ResourceType.TOPIC:
@@ -88,6 +102,7 @@ def _api(kind: HandlerKind, *required: AccessRequirement | Alternatives) -> Serv
     permissions: list[Alternatives] = []
     for entry in required:
         if isinstance(entry, AccessRequirement):
+            # A single permission is a choice with only one alternative.
             permissions.append((entry,))
         else:
             permissions.append(entry)

@@ -1,12 +1,24 @@
-"""Creates, changes and deletes topics for Kafka clients by writing Topic objects. `api.changes` describes the writes.
+"""Creates, changes and deletes topics on behalf of Kafka clients.
 
-Two types describe a topic here. A `Topic` is the Kubernetes object with the desired state. A `TopicView` is the topic as
-this broker serves it. A request writes the Topic object, the operator applies the change, and the request waits until the
-view shows the effect. Brokers do not watch Topic objects, so a waiting request polls its Topic in case the operator has
-rejected it.
+A broker does not change a topic itself. It writes the desired state to the cluster store, usually the Kubernetes API
+server, and the operator applies it. Two types therefore describe a topic here:
 
-A served topic may have no Topic object, because the object was lost or was deleted with the policy Retain. A change then
-creates the object first, so that the desired state has a single source and every deletion is recorded.
+- A `Topic`, or *Topic object*, is the stored resource with the desired state.
+- A `TopicView` is the topic as this broker *serves* it now. It comes from the *view*, the broker's cached copy of the
+  store.
+
+A request takes three steps:
+
+1. It writes the Topic object, and starts again if another writer was faster (`api.changes`).
+2. The operator applies the change, or rejects it by setting the condition Stalled in the Topic's status.
+3. The request waits until the view shows the effect. The view does not include Topic objects, so the request also polls its
+   Topic object to learn of a rejection.
+
+Either side can exist without the other. A rejected Topic object has no served topic. A served topic has no Topic object if
+the object was lost, or was deleted with the policy Retain. A change then creates the object first, so that the desired
+state has a single source and every deletion is recorded.
+
+Every `deadline` in this module is a time on the event loop's clock.
 """
 
 from __future__ import annotations
@@ -61,6 +73,7 @@ DecideTopic = Callable[[Topic], list[Operation]]
 """Computes a JSON patch from the latest Topic object. The patch is empty if nothing changes."""
 
 _FIRST_POLL_S = 0.1
+"""The time before a waiting request first looks for a rejection. The interval then doubles, up to `_MAX_POLL_S`."""
 _MAX_POLL_S = 1.0
 # Error codes for the condition reasons with which the operator rejects a Topic.
 _REJECTION_CODES = {
@@ -76,10 +89,11 @@ _REJECTION_CODES = {
 async def create_topic(
     broker: BrokerApi, plan: NewTopic, deadline: float, gate: asyncio.Semaphore | None = None
 ) -> TopicView:
-    """Create a topic and return it once every partition has a leader; `deadline` is in loop time.
+    """Create a topic, and return it once every partition has a leader.
 
-    `gate` limits concurrent requests to the store. It is released while waiting for the operator, which creates all pending
-    topics in one pass.
+    A request that creates many topics passes one semaphore as `gate` for all of them, to limit its concurrent calls to the
+    store. The semaphore is not held during the wait for the operator, because the operator creates all pending topics in
+    one pass and should find as many as possible.
 
     Raises KafkaError: the operator's rejection, TOPIC_ALREADY_EXISTS, or REQUEST_TIMED_OUT. After a timeout the topic may
     still be created.
@@ -115,7 +129,12 @@ async def create_topic(
 
 
 async def _create_object(broker: BrokerApi, plan: NewTopic, deadline: float) -> Topic:
-    """Create the Topic object of a new topic under the first free name. Raises KafkaError or StoreError."""
+    """Create the Topic object of a new topic, and return it as stored. Raises KafkaError or StoreError.
+
+    An object's name need not equal its topic's name, so a name that is taken does not prove that the topic exists. If the
+    name belongs to another topic, the next candidate is tried. If it belongs to this topic and the object is being deleted,
+    this function waits until the object is gone, so that a client can recreate a topic right after deleting it.
+    """
     cluster = broker.view.cluster_name
     for object_name in object_names(cluster, plan.name):
         topic_object = new_topic_object(
@@ -156,7 +175,11 @@ def _already_exists(existing: Topic) -> KafkaError:
 
 
 async def _store_new_topic(broker: BrokerApi, topic_object: Object, replicas: int) -> Object:
-    """Create a Topic object. It gets `replicas` if it has none and the CRD demands them. Raises StoreError."""
+    """Store a new Topic object, and return it as stored. Raises StoreError.
+
+    A Topic with the default replication factor has no `spec.replicas`. If an outdated schema rejects that
+    (`_demands_replicas`), the write is repeated with `replicas` in that field.
+    """
     try:
         return await broker.store.create(TOPIC, topic_object)
     except Invalid as error:
@@ -169,10 +192,15 @@ async def _store_new_topic(broker: BrokerApi, topic_object: Object, replicas: in
 async def _patch_topic(
     broker: BrokerApi, topic_object: Topic, topic: TopicView, operations: list[Operation]
 ) -> Object:
-    """Patch a Topic object. It gets `replicas` if it has none and the CRD demands them. Raises StoreError."""
+    """Patch a Topic object unless it has changed since it was read, and return it as stored. Raises StoreError.
+
+    If an outdated schema requires `spec.replicas` (`_demands_replicas`), the write is repeated with the topic's current
+    replication factor in that field.
+    """
     # Test the generation, which covers the whole spec but tolerates concurrent status updates.
     tests: list[tuple[str, object]] = [("/metadata/generation", topic_object.meta.generation)]
     if any(operation["path"].startswith("/metadata/") for operation in operations):
+        # The generation does not change with the metadata, so a patch of an annotation needs the stricter test.
         tests.append(("/metadata/resourceVersion", topic_object.resource_version))
     try:
         return await broker.store.patch_if(
@@ -188,14 +216,16 @@ async def _patch_topic(
 
 
 def _demands_replicas(error: Invalid) -> bool:
-    """Return whether the write was rejected by an outdated CRD, which treats a missing `spec.replicas` as 1.
+    """Return whether the store has rejected a Topic only because its schema (the CRD) is outdated.
 
-    A cluster can still have that CRD, because Helm does not upgrade CRDs.
+    The CRD of earlier versions treats a missing `spec.replicas` as 1, and so rejects any higher `min.insync.replicas`. A
+    cluster can still have that CRD, because Helm does not upgrade CRDs.
     """
     return "min.insync.replicas is above spec.replicas" in str(error)
 
 
 async def _get_topic_object(broker: BrokerApi, object_name: str) -> Topic | None:
+    """Read the Topic object with this object name, or return None if it is missing or malformed."""
     try:
         return read_topic(await broker.store.get(TOPIC, object_name))
     except NotFound:
@@ -247,7 +277,10 @@ async def _read_rejection(broker: BrokerApi, written: Topic) -> KafkaError | Non
 
 
 def rejection_of(topic: Topic) -> KafkaError | None:
-    """Return the Kafka error for a Topic whose current generation is Stalled, or None."""
+    """Return the Kafka error for a Topic whose current spec the operator has rejected, or None if it has not.
+
+    The operator reports a rejection with the condition Stalled, whose reason determines the error code.
+    """
     for condition in topic.status.get("conditions") or ():
         if condition.get("type") != "Stalled" or condition.get("status") != "True":
             continue
@@ -259,10 +292,11 @@ def rejection_of(topic: Topic) -> KafkaError | None:
 
 
 async def find_capacity(broker: BrokerApi, wanted: int) -> PartitionCapacity:
-    """Return the remaining partition capacity, after existing partitions and those that Topic objects request.
+    """Return how many more partitions the cluster can take, for a request that wants to add about `wanted`.
 
-    A newly written Topic has no partitions yet. Topic objects are listed only if `wanted` more partitions would use much of
-    the capacity. They are ignored while the store is unavailable, because nothing can be created then.
+    The view counts only existing partitions, and misses those of Topic objects that the operator has yet to process.
+    Counting these means listing all Topic objects, so it is done only if the request would come near a limit. If the store
+    is unavailable, they are left out, which is harmless because nothing can be created then.
     """
     view = broker.view
     capacity = remaining_capacity(view)
@@ -286,14 +320,20 @@ def _count_pending_partitions(capacity: PartitionCapacity, view: ClusterCache, t
 
 
 class Written(NamedTuple):
-    """A Topic object after a change, and whether the change wrote anything."""
+    """The result of `write_topic`."""
 
     topic: Topic
+    """The Topic object after the change. Pass it to `wait_until_done`."""
     changed: bool
+    """False if the Topic already had the requested state, so that nothing was written."""
 
 
 async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) -> Written:
     """Patch the Topic object of `topic` with the operations that `decide` computes from its latest state.
+
+    `decide` runs again after each conflict with another writer. If the topic has no Topic object, `decide` receives one
+    that describes the topic as it is served, and that object is stored only if there is something to change. This function
+    does not wait for the operator; `wait_until_done` does.
 
     Raises KafkaError: the error of `decide`, POLICY_VIOLATION if clients may not change this topic, INVALID_REQUEST or
     INVALID_CONFIG if the schema rejects the result, INVALID_REQUEST if partitions are lost, or REQUEST_TIMED_OUT if the
@@ -326,10 +366,14 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
 
 
 async def _check_not_deleted(broker: BrokerApi, topic: TopicView, topic_object: Topic | None) -> None:
-    """Raise KafkaError if the store no longer serves a topic of this broker's view. Raises Unavailable.
+    """Raise KafkaError if the store no longer has a topic that the view still shows. Raises Unavailable.
 
-    `topic_object` is what the caller has just read under the topic's name. After a deletion, that object belongs to a new
-    topic, and creating a missing object would recreate the deleted topic.
+    The view can lag behind a deletion. `topic_object` is what the caller has just read under the topic's name, and acting
+    on it would then do harm. If it is an object, it belongs to a new topic of the same name. If it is None, creating the
+    missing object would bring the deleted topic back.
+
+    The topic's first PartitionSet, the stored object with the state of its partitions, shows whether the topic still
+    exists.
     """
     with contextlib.suppress(NotFound):
         first_slice = PartitionSet.from_object(await broker.store.get(PARTITION_SET, topic.slices[0].name))
@@ -344,16 +388,16 @@ async def _check_not_deleted(broker: BrokerApi, topic: TopicView, topic_object: 
 
 
 async def current_topic(broker: BrokerApi, topic: TopicView) -> Topic:
-    """Return the Topic object of a topic, or the one that a change would create. Raises KafkaError."""
-    topic_object = await _stored_topic(broker, topic)
+    """Return the latest Topic object of a topic, or an unstored one that describes it if it has none. Raises KafkaError."""
+    topic_object = await _find_topic_object(broker, topic)
     if topic_object is None:
         return _unstored_topic(broker, topic)
     return topic_object
 
 
 async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) -> None:
-    """Run the checks of `write_topic` without writing. Raises KafkaError."""
-    topic_object = await _stored_topic(broker, topic)
+    """Raise KafkaError if a change is invalid or not allowed. This replaces `write_topic` if a request only validates."""
+    topic_object = await _find_topic_object(broker, topic)
     current = topic_object if topic_object is not None else _unstored_topic(broker, topic)
     operations = decide(current)
     if operations:
@@ -363,7 +407,7 @@ async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
 
 
 def _check_not_lost(topic_object: Topic | None) -> None:
-    """Raise KafkaError(INVALID_REQUEST) if a Topic reports lost partitions.
+    """Raise KafkaError(INVALID_REQUEST) if a Topic reports that its partitions have disappeared from the store.
 
     The operator rejects every change of such a Topic, but applies the stored spec once the partitions return. A client
     that received an error does not expect that, so the change must not be stored.
@@ -375,7 +419,8 @@ def _check_not_lost(topic_object: Topic | None) -> None:
             raise KafkaError(ErrorCode.INVALID_REQUEST, condition.get("message") or Reason.PARTITIONS_LOST)
 
 
-async def _stored_topic(broker: BrokerApi, topic: TopicView) -> Topic | None:
+async def _find_topic_object(broker: BrokerApi, topic: TopicView) -> Topic | None:
+    """Read the Topic object of a served topic, or return None if it has none. Raises KafkaError(REQUEST_TIMED_OUT)."""
     try:
         return await find_topic(broker.store, broker.view.cluster_name, topic.topic_name)
     except Unavailable as error:
@@ -431,9 +476,17 @@ async def delete_unserved_topic(broker: BrokerApi, name: str) -> None:
 
 
 async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) -> None:
-    """Set the deletion policy and the finalizer of a Topic object, then delete it.
+    """Request the deletion of the topic `name` through its Topic object. Raises KafkaError.
 
-    `topic` is the topic that is served under this name, if any.
+    `topic` is the topic that is served under this name, or None if there is none. The cases are:
+
+    | served | Topic object | result |
+    |---|---|---|
+    | yes | exists | The object is deleted. |
+    | yes | is being deleted | Success, because the deletion has already been requested. |
+    | yes | missing | An object is created and deleted, so that the operator sees the deletion. |
+    | no | exists | The object is deleted. |
+    | no | missing or being deleted | UNKNOWN_TOPIC_OR_PARTITION |
     """
 
     async def attempt() -> None:
@@ -476,7 +529,8 @@ async def _delete_with_policy(broker: BrokerApi, topic_object: Topic) -> None:
         )
     tests: list[Test] = [("/metadata/finalizers", finalizers or None)]
     if not topic_object.is_from_client:
-        # The operator would otherwise take the deletion for a rename, and wait for another Topic to inherit the topic.
+        # When a Topic from a manifest disappears, the operator suspects that the object was renamed, and waits for another
+        # Topic to inherit the topic. This annotation tells the operator that a client wants the topic deleted.
         annotations = topic_object.meta.annotations | {ANNOTATION_DELETED_BY_CLIENT: uid}
         operations.append({"op": "add", "path": "/metadata/annotations", "value": annotations})
         tests.append(("/metadata/annotations", topic_object.meta.annotations or None))
@@ -513,6 +567,8 @@ def _build_topic_object(broker: BrokerApi, topic: TopicView, object_name: str) -
     """Return a Topic object that describes a topic as it is served now."""
     inherited = config_defaults(broker.view).merged
     states = [state for _, state in topic.partitions()]
+    # A partition that a client has reassigned to another number of replicas records the Topic's `spec.replicas` as
+    # `overrides_factor`. That is the value to restore. If no partition has one, the longest replica list decides.
     replicas = max(state.overrides_factor for state in states)
     if not replicas:
         replicas = max(len(transitions.target_of(state)) for state in states)
@@ -530,5 +586,6 @@ def _build_topic_object(broker: BrokerApi, topic: TopicView, object_name: str) -
 
 
 def _invalid_topic(error: Invalid) -> KafkaError:
+    """Translate a rejection by the Topic schema. Only the text of the error tells whether a setting is at fault."""
     code = ErrorCode.INVALID_CONFIG if "config" in str(error) else ErrorCode.INVALID_REQUEST
     return KafkaError(code, str(error))

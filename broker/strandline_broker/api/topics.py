@@ -1,17 +1,24 @@
-"""Validates topic admin requests and builds the Topic objects that record them.
+"""Validates the topic admin requests of Kafka clients, and builds the Topic objects that record them.
 
-An admin request is stored as a Kubernetes object (design section 3.1), which the operator then reconciles. Any request that
-Kafka's controller would reject must therefore be rejected here, before the object is written, with Kafka's error codes and
-in Kafka's order. The checks cover:
+Strandline has no Kafka controller. A broker stores an admin request as a *Topic object*, a Kubernetes resource, and the
+operator applies it later (design section 3.1). Whatever Kafka's controller would reject must therefore be rejected here,
+before the object is written, with Kafka's error codes and in Kafka's order. `plan_topic` does that for a new topic, and
+`check_partition_count` for additional partitions. `api.topic_changes` then does the writing.
 
-- Valid and reserved topic names.
-- The `Cluster.spec.kafkaAdmin` policy, which lets Git remain the source of truth for topics. Changes that affect every
-  topic or client require `All`. With `None`, clients can only produce, consume, and commit or delete offsets.
-- The owners and limits of tenants (`cluster.tenancy`). The operator enforces them again, which covers concurrent requests.
-- New topics (`plan_topic`).
-- Partition count increases (`check_partition_count`).
+Two further sets of rules have no equivalent in Kafka. The first is the policy `Cluster.spec.kafkaAdmin`, which keeps
+clients from changing what is managed through manifests in Git:
 
-Only `find_topic` reads the store; everything else is pure.
+| policy | what Kafka clients may do |
+|---|---|
+| `All` | Everything, including changes that affect all topics or clients: defaults, broker settings, ACLs and quotas. |
+| `CreatedByKafka` | Create topics, change the topics that clients created, and administer groups, leaders and users. |
+| `None` | Only produce, consume, and commit or delete offsets. |
+
+The second concerns *tenants*, which are namespaces that own the topics with a certain name prefix and may have limits
+(`cluster.tenancy`). The operator enforces these limits again, because concurrent requests can each pass the check here.
+
+The checks read the `view`, this broker's cached copy of the cluster store. Only `find_topic` reads the store itself. A
+*factor* is a replication factor.
 
 Source: Apache Kafka 4.2, `org.apache.kafka.common.internals.Topic`, `ReplicationControlManager.createTopics`,
 `createPartitions` and `validateManualPartitionAssignment`.
@@ -58,8 +65,9 @@ from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_cluster.transitions import is_reassigning, target_of
 
 MAX_NAME_LENGTH = 249
+"""Kafka's limit for the name of a topic."""
 MAX_PARTITIONS = 10_000
-"""The same limit as in the Topic schema."""
+"""The most partitions of one topic. The schema of Topic objects has the same limit."""
 _LEGAL_NAME = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
 _DEFAULT = -1
 """A partition count or replication factor that asks for the default."""
@@ -95,7 +103,8 @@ def check_name(name: str) -> None:
 def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str], bool]) -> None:
     """Raise KafkaError(INVALID_TOPIC_EXCEPTION) if the name differs from an existing one only in '.' versus '_'.
 
-    Such names would collide in Kafka's metrics. The message names the other topic only if `is_shown` allows it.
+    Such names would collide in Kafka's metrics. `is_shown` returns whether the client may learn that a topic exists. If it
+    may not, the message does not name the other topic.
     """
     if "." not in name and "_" not in name:
         return
@@ -109,7 +118,11 @@ def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str]
 
 
 def kafka_admin(view: ClusterCache) -> str:
-    """Return the `kafkaAdmin` policy in effect. The policy of a deleted Cluster still applies."""
+    """Return the `kafkaAdmin` policy in effect.
+
+    If the Cluster object has been deleted, its last policy still applies. If this broker has never seen a Cluster, the
+    strictest policy applies.
+    """
     cluster = view.last_cluster
     return cluster.kafka_admin if cluster is not None else "None"
 
@@ -149,7 +162,10 @@ def check_change(view: ClusterCache, topic: Topic | None) -> None:
 
 
 def check_owner(topic: TopicView) -> None:
-    """Raise KafkaError(POLICY_VIOLATION) if a tenant's Topic object manages the topic. Brokers cannot write there."""
+    """Raise KafkaError(POLICY_VIOLATION) if a Topic object in a tenant's namespace manages the topic.
+
+    A change would have to be written to that object, and brokers have no permission to write in that namespace.
+    """
     owner = topic.slices[0].owner
     if owner is not None and owner.topic:
         raise KafkaError(
@@ -169,7 +185,8 @@ def check_tenant_limits(
 ) -> None:
     """Raise KafkaError(POLICY_VIOLATION) if more partitions or new settings of a topic exceed its tenant's limits.
 
-    `planned` are the topics that the same request is already creating.
+    `partitions` is the number of partitions to add, and `config` has the requested settings. `planned` are the topics that
+    the same request is already creating, which count as used although the view may not show them yet.
     """
     topic = view.topic_by_name(name)
     owner = topic.slices[0].owner if topic is not None else None
@@ -183,11 +200,14 @@ def check_tenant_limits(
             sizes.append(other.partitions)
     used = tenancy.Usage(len(sizes), sum(sizes))
     added = tenancy.Usage(1 if is_new else 0, partitions)
+    # A deleted topic is hidden from clients, but keeps its data until it is purged. Such topics have a limit of their own.
     unpurged = (other for other in view.hidden_topics.values() if other.topic_id not in view.purged_ids)
     hidden_sizes = _partition_counts(unpurged, tenant.namespace)
     hidden = tenancy.Usage(len(hidden_sizes), sum(hidden_sizes))
     reason = tenancy.size_rejection(tenant, used, added, hidden)
     if not reason:
+        # Kafka Streams always creates its repartition topics with unlimited retention. A new topic may therefore ask for
+        # that, and gets the tenant's limit instead.
         reason = tenancy.retention_rejection(tenant, config or {}, allow_unlimited=is_new)
     if reason:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, reason)
@@ -204,9 +224,10 @@ def _partition_counts(topics: Iterable[TopicView], namespace: str) -> list[int]:
 
 
 def check_admin(view: ClusterCache, what: str) -> None:
-    """Raise KafkaError(POLICY_VIOLATION) if `kafkaAdmin` is `None`. For requests that concern no single Topic.
+    """Raise KafkaError(POLICY_VIOLATION) if `kafkaAdmin` forbids all administration by Kafka clients.
 
-    `what` names the operation in the error message.
+    This is the check for requests that change no Topic object. `what` names the operation in the error message, such as
+    "delete groups".
     """
     if kafka_admin(view) == "None":
         raise KafkaError(
@@ -240,7 +261,10 @@ def check_rules(view: ClusterCache, what: str = "ACLs") -> None:
 
 
 def check_rules_are_known(view: ClusterCache, what: str = "ACLs") -> None:
-    """Raise KafkaError(REQUEST_TIMED_OUT) until the AccessRules are listed. A client would take "unknown" for "none"."""
+    """Raise KafkaError(REQUEST_TIMED_OUT) if this broker has not read the ACLs and quotas from the store yet.
+
+    An empty response would tell the client that there are none, so the client gets a retriable error instead.
+    """
     if view.access_rules() is None:
         raise KafkaError(
             ErrorCode.REQUEST_TIMED_OUT,
@@ -260,7 +284,11 @@ def check_defaults(view: ClusterCache) -> None:
 
 
 def object_names(cluster: str, topic_name: str) -> Iterator[str]:
-    """Yield the candidate names for a Topic object that a client creates. The second is used if the first is taken."""
+    """Yield the names that the Topic object of a client's topic may have, in the order of preference.
+
+    The first name depends only on the topic, so it may be taken, for example by a topic of another cluster in the same
+    namespace. The second name therefore includes a hash of both the cluster's and the topic's name.
+    """
     yield topic_object_name(topic_name)
     digest = hashlib.sha256(f"{cluster}\0{topic_name}".encode()).hexdigest()[:10]
     yield f"{slug(topic_name)}-{digest}"
@@ -277,7 +305,11 @@ def new_topic_object(
     assignment: Mapping[int, Sequence[int]] | None = None,
     finalizers: tuple[str, ...] = (),
 ) -> Object:
-    """Return a new Topic object on behalf of a Kafka client. `replicas` is None for the default."""
+    """Return a Topic object, not yet stored, with the label that marks it as created by a Kafka client.
+
+    `replicas` is None for the cluster's default factor. `assignment` has the brokers of each partition if the client chose
+    them. The spec has no field for that, so it becomes an annotation.
+    """
     spec: dict[str, Any] = {"clusterRef": {"name": cluster}}
     if object_name != topic_name:
         spec["topicName"] = topic_name
@@ -345,8 +377,13 @@ class NewTopic:
     name: str
     partitions: int
     replicas: int
-    """The replication factor. If `default` is set, this is only what the running brokers allow: the operator decides."""
+    """The replication factor.
+
+    If `default` is set, this is only an estimate from the brokers that are live now, and the operator chooses the real
+    number.
+    """
     config: Mapping[str, str] = field(default_factory=dict)
+    """The validated settings that the topic overrides."""
     assignment: Mapping[int, Sequence[int]] = field(default_factory=dict)
     """The brokers of each partition, if the client chose them."""
     default: DefaultFactor | None = None
@@ -440,17 +477,24 @@ def _with_default_factor(
     broker_count = view.cluster.replicas if view.cluster is not None else live_count
     default = default_factor(view.cluster, settings.default_replication_factor).capped(broker_count)
     minimum = min_insync_replicas({**config_defaults(view).merged, **plan.config})
+    # With a default of 3 and `min.insync.replicas=2`, two live brokers give 2 replicas. One live broker also gives 2, which
+    # `_check_size` then rejects.
     replicas = min(default.replicas, max(live_count, minimum))
     return replace(plan, replicas=replicas, default=default)
 
 
 def current_factor(topic: TopicView) -> int:
-    """Return the number of replicas that a topic's first partition has after its reassignment."""
+    """Return the factor that a topic has now, judging by its first partition. A running reassignment counts as done."""
     return len(target_of(topic.slices[0].partitions[0]))
 
 
 def nominal_factor(topic_object: Topic, topic: TopicView) -> int:
-    """Return the replication factor that a topic has when enough brokers are available."""
+    """Return the factor that a topic is meant to have, which its partitions may not have reached.
+
+    This is the Topic's `spec.replicas`, or else the default factor that is recorded for the topic. If there is neither, the
+    partitions decide. A partition that a client has reassigned to another number of replicas has the intended number in
+    `overrides_factor`.
+    """
     if topic_object.declares_replicas:
         return topic_object.replicas
     default = topic.slices[0].default_factor
@@ -460,7 +504,11 @@ def nominal_factor(topic_object: Topic, topic: TopicView) -> int:
 
 
 def remaining_capacity(view: ClusterCache) -> PartitionCapacity:
-    """Return the remaining partition capacity. Create one per request, because checks consume it."""
+    """Return a tally of the existing partitions against the cluster's limits.
+
+    Create one for each request. The request reserves its new partitions in the tally, so that its topics are checked
+    together.
+    """
     capacity = PartitionCapacity(view.cluster, len(view.leases))
     capacity.add(view.partition_count, view.replica_count)
     return capacity
@@ -501,6 +549,7 @@ def _check_configs(view: ClusterCache, configs: Iterable[tuple[str, str | None]]
 
 
 def _check_size(plan: NewTopic, live_count: int) -> None:
+    """Raise KafkaError if a new topic has too many partitions, or too many or too few replicas."""
     if plan.partitions > MAX_PARTITIONS:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS,
@@ -571,9 +620,11 @@ def check_assignment_size(assignments: Mapping[int, Sequence[int]]) -> None:
 def assignment_problem(
     view: ClusterCache, brokers: Sequence[int], factor: int = 0, *, held: Collection[int] = ()
 ) -> str:
-    """Return the problem with one partition's replica list, or an empty string.
+    """Return what is wrong with the brokers that a client has chosen for a partition, or an empty string if nothing is.
 
-    `factor` is the required number of replicas, or 0 for any. `held` lists the brokers that already have a replica.
+    The text completes the sentence "The manual partition assignment includes ...". `factor` is the required number of
+    replicas, or 0 for any. `held` lists the brokers that already have a replica of the partition, because a cordoned broker
+    may keep its replica but may not get a new one.
     """
     if not brokers:
         return "an empty replica list."
@@ -643,6 +694,7 @@ def partition_count_patch(
     if assignments is not None:
         first_new_index = count - len(assignments)
         text = format_assignment(dict(enumerate(assignments, first_new_index)))
+        # A JSON patch cannot add a key to a map that does not exist, so the first annotation must create the map.
         if topic_object.meta.annotations:
             path = pointer("metadata", "annotations", ANNOTATION_REPLICA_ASSIGNMENT)
             patch.append({"op": "add", "path": path, "value": text})
@@ -663,6 +715,7 @@ def _check_increase(name: str, current: int, count: int) -> None:
 def _check_new_assignments(
     view: ClusterCache, topic: TopicView, additional: int, assignments: Sequence[Sequence[int]]
 ) -> None:
+    """Raise KafkaError unless `assignments` has a valid list of brokers for each of the `additional` partitions."""
     if len(assignments) != additional:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -672,6 +725,8 @@ def _check_new_assignments(
     first_partition = topic.partition(0)
     assert first_partition is not None, "a topic has partitions"
     live_ids = [broker_id for broker_id, lease in view.leases.items() if is_live(lease)]
+    # New partitions need the topic's factor. If a client has reassigned the first partition to another number of replicas,
+    # that factor is in `overrides_factor`.
     factor = first_partition.overrides_factor or len(target_of(first_partition))
     for index, brokers in enumerate(assignments, start=topic.partition_count):
         why = assignment_problem(view, brokers, factor)
