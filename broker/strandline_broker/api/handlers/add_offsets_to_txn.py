@@ -3,6 +3,10 @@
 Differences from Kafka: none known.
 
 Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE (KIP-890).
+
+A transactional producer can commit a consumer group's offsets as part of its transaction. These offsets are records in one
+partition of `__consumer_offsets`, so that partition must join the transaction like any other that the producer writes to.
+This request adds the partition. The offsets themselves follow in TxnOffsetCommit.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 KEY = ApiKey.ADD_OFFSETS_TO_TXN
 
 _FIRST_WITH_FENCED = 2
+"""The first version whose clients know PRODUCER_FENCED. Older clients get INVALID_PRODUCER_EPOCH instead."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -38,6 +43,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     except KafkaError as error:
         return error_only(error.code)
     producer = ProducerEpoch(body.producer_id, body.producer_epoch)
+    # `client_version` is the producer's transaction protocol. Producers of version 2 (KIP-890) do not send this request, so
+    # the sender uses the original protocol.
     code = await broker.transactions.add_partitions(
         body.transactional_id, producer, [partition], client_version=0
     )

@@ -6,6 +6,14 @@ follows a mirror's source is rejected with POLICY_VIOLATION.
 Version notes: clients send v0-3 for one transaction, and either all partitions are added or none. Brokers send v4 and later
 for several transactions, to add partitions or only to verify them (KIP-890). v2 PRODUCER_FENCED, v3 flexible, v5
 TRANSACTION_ABORTABLE.
+
+The transaction coordinator must know every partition that a transaction writes to, because it has to commit or abort the
+transaction on each of them. This API has two kinds of senders:
+
+- A producer announces partitions before it first writes to them (`_add_for_client`).
+- A partition's leader has received transactional records, and asks whether it may append them (`_admit_for_broker`). For a
+  producer that announces its partitions, the coordinator only verifies that it has done so. Newer producers skip the
+  announcement, so the coordinator adds the partition on their behalf.
 """
 
 from __future__ import annotations
@@ -28,7 +36,9 @@ from strandline_cluster.mirroring import is_following
 KEY = ApiKey.ADD_PARTITIONS_TO_TXN
 
 _FIRST_INTER_BROKER_VERSION = 4
+"""From this version on, the request has another layout and is meant for brokers, so it needs ClusterAction."""
 _FIRST_WITH_FENCED = 2
+"""The first version whose clients know PRODUCER_FENCED. Older clients get INVALID_PRODUCER_EPOCH instead."""
 _CodeOf = Callable[[str, int], ErrorCode]
 """Returns the error code for a topic name and a partition index."""
 
@@ -64,6 +74,7 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
         return response(lambda *_: code)
     rejected = _rejected_partitions(broker, request, topics)
     if rejected:
+        # Nothing is added. The partitions that were acceptable get a code which says that they were not the cause.
         return response(lambda name, index: rejected.get((name, index), ErrorCode.OPERATION_NOT_ATTEMPTED))
     producer = ProducerEpoch(body.v3_and_below_producer_id, body.v3_and_below_producer_epoch)
     partitions = [
@@ -71,6 +82,7 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
         for topic in topics
         for index in topic.partitions
     ]
+    # A producer that announces its partitions uses the original transaction protocol, which is version 0.
     coordinator_code = await broker.transactions.add_partitions(
         transactional_id, producer, partitions, client_version=0
     )
@@ -91,6 +103,7 @@ def _rejected_partitions(
             elif not has_partition(broker.view, topic.name, index):
                 rejected[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             elif is_following(broker.view.topics[topic.name].config):
+                # The topic is a mirror, which takes its records only from a topic in another cluster.
                 rejected[topic.name, index] = ErrorCode.POLICY_VIOLATION
     return rejected
 

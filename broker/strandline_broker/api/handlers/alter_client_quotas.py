@@ -5,6 +5,12 @@ entities, for names longer than 512 bytes, for quotas that a User resource decla
 `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v1 flexible.
+
+A quota belongs to an *entity*, which is a user, a client id, or a pair of both. It consists of *limits*, such as
+`producer_byte_rate`. Each entry of a request names one entity and the limits to set or remove.
+
+The handler first validates each entry on its own, and then stores all valid entries in one write. An invalid entry gets its
+own error and does not affect the others. The valid entries share the result of the write.
 """
 
 from __future__ import annotations
@@ -28,6 +34,7 @@ from strandline_cluster.quotas import DEFAULT, Entity, Limit
 KEY = ApiKey.ALTER_CLIENT_QUOTAS
 
 _MAX_LONG = (1 << 63) - 1
+"""The largest Java long. The protocol carries every limit as a float, but Kafka requires byte rates to be longs."""
 
 
 class _Change(NamedTuple):
@@ -48,7 +55,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         return {"entries": [_result(entry, error) for entry in body.entries]}
     parsed_entries = _parse_entries(body.entries, _declared_entities(broker))
     changes = {parsed.entity: parsed.limits for parsed in parsed_entries if isinstance(parsed, _Change)}
-    write_result = KafkaError(ErrorCode.NONE)
+    write_result = KafkaError(ErrorCode.NONE)  # the code NONE means success
     if changes and not body.validate_only:
         try:
             await write_quotas(broker, changes)
@@ -62,7 +69,10 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _declared_entities(broker: BrokerApi) -> dict[Entity, str]:
-    """Return the entities whose quotas a resource declares, each with that resource. Clients cannot change these."""
+    """Return the entities whose quotas come from a User resource, each with the name of that source.
+
+    Clients may not change these quotas, because the manifest is their source of truth. The name is for the error message.
+    """
     declared: dict[Entity, str] = {}
     for rule_set in broker.view.access_rules() or ():
         if rule_set.managed_by != CLIENT_QUOTAS_MANAGER:
@@ -85,6 +95,7 @@ def _parse_entries(entries: Any, declared: Mapping[Entity, str]) -> list[_Change
 
 
 def _parse_entry(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaError:
+    """Return the change that an entry requests, or the error for its row in the response."""
     try:
         entity = _parse_entity(entry.entity)
         if entity in declared:
@@ -96,7 +107,11 @@ def _parse_entry(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaE
 
 
 def _parse_entity(parts: Any) -> Entity:
-    """Parse the entity of a change. Raises KafkaError."""
+    """Return the entity that an entry names. Raises KafkaError.
+
+    `parts` are pairs of a type and a name, such as ("user", "alice") and ("client-id", "billing"). A null name stands for
+    the default, which applies to every user or client id without a quota of its own.
+    """
     names: dict[str, str] = {}
     for part in parts:
         kind, name = part.entity_type, part.entity_name
@@ -133,6 +148,7 @@ def _parse_limit(op: Any) -> tuple[Limit, float | None]:
     if op.remove:
         return limit, None
     value = float(op.value)
+    # This also rejects NaN, for which every comparison is false.
     if not 0 < value < math.inf:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Quota value for {limit} must be greater than 0.")
     is_long = value.is_integer() and value <= _MAX_LONG

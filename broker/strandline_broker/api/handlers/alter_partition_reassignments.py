@@ -13,6 +13,18 @@ Version notes: v1 can forbid changes of the replication factor (KIP-860).
 A partition's *target* is the list of replicas that it will have after its reassignment. A target may have more or fewer
 replicas than the Topic's `spec.replicas`, which this module calls the *factor*. Such a partition records that it overrides
 the factor. Once all partitions have the same number of replicas, that number becomes the new factor.
+
+The handler only stores the targets, and the operator moves the replicas later. For each topic, the handler:
+
+1. Validates each target on its own (`_target_error`).
+2. Checks the targets that *resize* their partition, which means that they change its number of replicas
+   (`_prepare_resizes`).
+3. Writes the targets to the PartitionSets, the objects in the cluster store that each hold a range of partitions.
+4. Updates the factor if all partitions now agree on another number (`_adopt_uniform_factor`).
+
+For example, a topic has two partitions and a factor of 2. A client gives partition 0 three replicas. The operator would
+normally shrink that partition again, but the recorded override prevents it. When the client also gives partition 1 three
+replicas, the factor becomes 3.
 """
 
 from __future__ import annotations
@@ -83,20 +95,20 @@ async def _reassign_topic(
     broker: BrokerApi, name: str, targets: ReplicaTargets, *, may_change_factor: bool
 ) -> Results:
     """Validate and store the targets of one topic, and return the result for each partition."""
-    unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     topic = broker.view.topic_by_name(name)
     if topic is None:
-        return dict.fromkeys(targets, KafkaError(unknown, f"Unable to find a topic named {name}."))
+        unknown = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Unable to find a topic named {name}.")
+        return dict.fromkeys(targets, unknown)
     results = {number: _target_error(broker, topic, number, target) for number, target in targets.items()}
     accepted = {number: target for number, target in targets.items() if results[number] is None}
     if not may_change_factor:
         results |= _factor_change_errors(topic, accepted)
         accepted = {number: target for number, target in accepted.items() if results[number] is None}
     try:
-        factor = await _prepare_factor(broker, topic, accepted)
+        factor = await _prepare_resizes(broker, topic, accepted)
     except KafkaError as error:
-        # The partitions that keep their number of replicas are still reassigned.
-        results |= dict.fromkeys(_resized(topic, accepted), error)
+        # Only the resizes fail. The partitions that keep their number of replicas are still reassigned below.
+        results |= dict.fromkeys(_find_resizes(topic, accepted), error)
         factor = None
     for partition_set in topic.slices:
         decisions: dict[int, DecidePartition] = {}
@@ -113,7 +125,7 @@ async def _reassign_topic(
 def _target_error(
     broker: BrokerApi, topic: TopicView, number: int, target: Sequence[int] | None
 ) -> KafkaError | None:
-    """Validate the target of one partition, independently of the rest of the request."""
+    """Return the error for one partition's target, or None if it is valid. A target of None asks for a cancellation."""
     state = topic.partition(number)
     if state is None:
         message = f"Unable to find partition {topic.topic_name}:{number}."
@@ -133,7 +145,11 @@ def _not_in_progress() -> KafkaError:
 
 
 def _reassignment_callback(target: Sequence[int] | None, factor: int | None) -> DecidePartition:
-    """Return the callback that reassigns one partition. `factor` is the `spec.replicas` that it may override."""
+    """Return the callback with which `change_partitions` starts a partition's reassignment, or cancels it.
+
+    A `target` of None cancels. `factor` is the result of `_prepare_resizes`. Unless it is None, a partition that is resized
+    away from the factor records an override, and one that returns to the factor loses its override.
+    """
 
     def decide(partition_set: PartitionSet, number: int) -> PartitionState:
         state = partition_set.partition(number)
@@ -157,8 +173,11 @@ def _target_size(state: PartitionState) -> int:
     return len(transitions.target_of(state))
 
 
-def _resized(topic: TopicView, targets: ReplicaTargets) -> dict[int, _Resize]:
-    """Return the old and the new number of replicas of each partition for which they differ."""
+def _find_resizes(topic: TopicView, targets: ReplicaTargets) -> dict[int, _Resize]:
+    """Return the partitions whose number of replicas the targets would change, each with the old and the new number.
+
+    A cancellation can be a resize too, because it returns to the replicas from before the reassignment.
+    """
     resizes = {}
     for number, target in targets.items():
         state = topic.partition(number)
@@ -170,22 +189,24 @@ def _resized(topic: TopicView, targets: ReplicaTargets) -> dict[int, _Resize]:
 
 
 def _factor_change_errors(topic: TopicView, targets: ReplicaTargets) -> Results:
-    """Return the errors for a request that forbids replication factor changes. As in Kafka, it may always cancel."""
+    """Return an error for each resize, for a request that forbids them. As in Kafka, a cancellation is always allowed."""
     return {
         number: KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR, f"The replication factor is changed from {old} to {new}"
         )
-        for number, (old, new) in _resized(topic, targets).items()
+        for number, (old, new) in _find_resizes(topic, targets).items()
         if targets[number] is not None
     }
 
 
-async def _prepare_factor(broker: BrokerApi, topic: TopicView, targets: ReplicaTargets) -> int | None:
-    """Check the changes in the number of replicas, and return the `spec.replicas` that they override, if any.
+async def _prepare_resizes(broker: BrokerApi, topic: TopicView, targets: ReplicaTargets) -> int | None:
+    """Check that the resizes among `targets` are allowed, and return the factor that they override. Raises KafkaError.
 
-    Raises KafkaError if these changes are not allowed.
+    The result is None if no override must be recorded. That is the case if nothing is resized, and also while the cluster
+    has brokers that are too old to keep overrides. With such brokers, all partitions must end up with the same number of
+    replicas, and this function writes that number to the Topic at once.
     """
-    resized = _resized(topic, targets)
+    resized = _find_resizes(topic, targets)
     if not resized:
         return None
     if topics.is_internal(topic.topic_name):
@@ -204,7 +225,8 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, targets: ReplicaT
     topic_object = await current_topic(broker, topic)
     if broker.view.format_version >= FORMAT_5:
         return topics.nominal_factor(topic_object, topic)
-    # Older brokers drop `overridesFactor` when they change the ISR, so the factor itself must change now.
+    # Brokers from before format 5 drop a partition's override when they change its ISR, and the operator would then undo
+    # the resize. The factor itself must therefore change now.
     counts = set()
     for number, state in topic.partitions():
         counts.add(resized[number].new_count if number in resized else _target_size(state))
@@ -219,7 +241,11 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, targets: ReplicaT
 
 
 async def _adopt_uniform_factor(broker: BrokerApi, topic: TopicView, factor: int) -> None:
-    """Change `spec.replicas` from `factor` to the number of replicas that all partitions now have, if there is one."""
+    """If all partitions now have the same number of replicas instead of `factor`, make that number the Topic's factor.
+
+    The Topic is left alone if its factor was edited in the meantime, or if the number is below its `min.insync.replicas`. A
+    failed write is only logged, because the reassignments themselves have succeeded.
+    """
     newest = broker.view.topic_by_id(topic.topic_id)
     if newest is None:
         return

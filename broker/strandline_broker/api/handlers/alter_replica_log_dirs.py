@@ -5,6 +5,9 @@ and any other returns LOG_DIR_NOT_FOUND. A replica that does not exist yet retur
 the directory is not remembered.
 
 Version notes: v2 flexible.
+
+In Kafka, this request moves replicas between the disks of one broker. Here it changes nothing, and only reports whether
+each replica is already in the requested directory. A reassignment plan that names the current directories therefore works.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ KEY = ApiKey.ALTER_REPLICA_LOG_DIRS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return a result for each named replica. If a replica is named twice, the later directory determines it."""
+    # The response has no top-level error code, so a denial is reported for each partition below.
     denial = broker.access.denial(request.connection, ALTER_CLUSTER)
     directories = {directory.path: directory for directory in await broker.describe_log_dirs()}
     results: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)
@@ -41,7 +45,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 else:
                     code = ErrorCode.NONE
                 results[topic.name][index] = code
-    return {"results": [_row(name, partitions) for name, partitions in results.items()]}
+    return {"results": [_topic_row(name, partitions) for name, partitions in results.items()]}
 
 
 def _replicas_in(directory: LogDir | None) -> set[tuple[str, int]]:
@@ -51,6 +55,6 @@ def _replicas_in(directory: LogDir | None) -> set[tuple[str, int]]:
     return {(replica.topic, replica.partition) for replica in directory.replicas}
 
 
-def _row(name: str, partitions: Mapping[int, ErrorCode]) -> dict[str, Any]:
+def _topic_row(name: str, partitions: Mapping[int, ErrorCode]) -> dict[str, Any]:
     rows = [{"partition_index": index, "error_code": error} for index, error in partitions.items()]
     return {"topic_name": name, "partitions": rows}

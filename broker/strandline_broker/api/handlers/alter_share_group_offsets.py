@@ -2,6 +2,13 @@
 
 Differences from Kafka: a negative start offset gets INVALID_REQUEST. As in Kafka, the group must be empty, and is created
 if it does not exist.
+
+A share group consumes a partition like a queue, and its *start offset* is the offset before which it has finished all
+records. An administrator sets the start offsets to replay or skip records.
+
+The handler builds the whole response first, with one row for each partition. A partition that is denied, unknown or invalid
+has its error from the start. The others are passed to the group coordinator, which runs one change of a group at a time,
+and their rows are then updated with its results.
 """
 
 from __future__ import annotations
@@ -38,13 +45,15 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     start_offsets: dict[tuple[bytes, int], int] = {}
     topics = [_collect_start_offsets(broker, request, topic, start_offsets) for topic in request.body.topics]
     codes = {row["error_code"] for topic in topics for row in topic["partitions"]}
-    # If every partition is denied, the request ends here and does not create the group.
+    # Resetting offsets creates a group that does not exist. A client that may read none of the topics must not cause that,
+    # so its request ends here.
     if codes == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
         return {**error_fields(ErrorCode.NONE), "responses": topics}
     leader_epochs = _leader_epochs(broker, topics)
     lifecycle = broker.groups.share_lifecycle
 
     async def reset() -> Body:
+        """Reset the offsets and complete the rows. The coordinator calls this when it is this request's turn."""
         try:
             outcomes = await lifecycle.reset_offsets(group_id, start_offsets, leader_epochs)
         except KafkaError as error:
@@ -53,6 +62,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
             for row in topic["partitions"]:
                 if not row["error_code"]:
                     key = topic["topic_id"].bytes, row["partition_index"]
+                    # A partition has no outcome if its topic was deleted in the meantime. `|=` updates the row in `topics`.
                     row |= error_fields(outcomes.get(key, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
         return {**error_fields(ErrorCode.NONE), "responses": topics}
 
@@ -62,7 +72,11 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
 
 
 def _leader_epochs(broker: BrokerApi, topics: list[Row]) -> dict[tuple[bytes, int], int]:
-    """Return the leader epoch of each partition whose row has no error, by topic id and partition index."""
+    """Return the current leader epoch of each accepted partition, by topic id and partition index.
+
+    The coordinator initializes each partition's new state with this epoch. `topics` are the entries of the response, in
+    which an accepted partition has no error.
+    """
     epochs: dict[tuple[bytes, int], int] = {}
     for topic in topics:
         for row in topic["partitions"]:

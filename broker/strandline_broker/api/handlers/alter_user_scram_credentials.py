@@ -6,6 +6,12 @@ is returned for users that a User resource declares, for more users than the clu
 under `kafkaAdmin: None`. Removing a user's last credential closes that user's connections.
 
 Version notes: v0 flexible.
+
+A user has at most one *credential* for each SCRAM mechanism. A request lists *deletions* and *upsertions*, which is Kafka's
+word for adding or replacing a credential. The client salts and hashes the password, so the broker never sees it.
+
+The response has one result for each user. If any change of a user is invalid, none of that user's changes apply. The
+changes of all other users are stored in one write to the cluster store.
 """
 
 from __future__ import annotations
@@ -47,6 +53,7 @@ MAX_USERS = 1_000
 NO_USERS = (
     "this Cluster does not store users: add a listener with `authentication: {type: scram-sha-512}` to it"
 )
+"""The message if the store denies access to the credentials. Brokers get that access only if a listener needs it."""
 
 # The new credential by user and mechanism. None removes the credential.
 _Changes = dict[str, dict[str, Mapping[str, Any] | None]]
@@ -68,18 +75,18 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 text = "A user credential cannot be altered twice in the same request"
                 raise KafkaError(ErrorCode.DUPLICATE_RESOURCE, text)
             mechanism = _mechanism_of(change)
-            is_upsertion = hasattr(change, "salt")
+            is_upsertion = hasattr(change, "salt")  # a deletion has only a name and a mechanism
             credential = _new_credential(mechanism, change) if is_upsertion else None
             changes.setdefault(change.name, {})[mechanism] = credential
         except KafkaError as error:
-            errors.setdefault(change.name, error)
+            errors.setdefault(change.name, error)  # a user's first error is the one that is reported
     try:
         check_admin(broker.view, "change users")
         if len(names) > MAX_USERS:
             text = f"At most {MAX_USERS} users can be changed with one request."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
         valid_changes = {name: changes[name] for name in names if name not in errors}
-        errors |= await _write(broker, valid_changes)
+        errors |= await _store_changes(broker, valid_changes)
     except KafkaError as error:
         # The whole request has failed. A user that already has an error keeps the more specific one.
         errors = {name: errors.get(name, error) for name in names}
@@ -135,12 +142,15 @@ def _changed_entry(
     return UserEntry(name, credentials) if credentials else None
 
 
-async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
+async def _store_changes(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
     """Store all changes in one write, and return the errors by user. Raises KafkaError if the whole write fails."""
     errors: dict[str, KafkaError] = {}
 
     def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:
+        """Return the new entries by key, where None removes an entry. Rejected users are added to `errors` instead."""
         errors.clear()  # a write conflict calls this function again
+        # The prefix of a key tells whether the entry comes from a User resource or from a Kafka client. The rest of a
+        # resource's key is the name of that resource.
         declared = {entry.name: key for key, entry in entries.items() if key.startswith(USER_KEY_PREFIX)}
         new_entries: dict[str, UserEntry | None] = {}
         for name, by_mechanism in changes.items():

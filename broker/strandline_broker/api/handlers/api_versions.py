@@ -7,7 +7,12 @@ full API list.
 Version notes: v3 flexible, client software name and version (INVALID_REQUEST if malformed) and features; v4 includes
 features whose minimum level is 0.
 
-This is a frame handler, because every connection starts with this request and the response rarely changes.
+A client starts every connection with this request, to learn which versions of each API the broker supports. The response
+also lists *features*, which are protocols that need the support of the whole cluster. For each feature it has the range of
+levels that this broker *supports*, and the *finalized* level, which is the one that clients may use.
+
+The request is frequent and the response rarely changes. The handler therefore works on the request's raw bytes (its
+*frame*), and keeps the encoded responses instead of building one each time.
 """
 
 from __future__ import annotations
@@ -39,14 +44,17 @@ GROUP_VERSION = "group.version"
 SHARE_VERSION = "share.version"
 TRANSACTION_VERSION = "transaction.version"
 _MAX_SOFTWARE_LENGTH = 255
+"""The most characters of the client's software name and version that a connection keeps."""
 _UNKNOWN_VERSION = -1
 """The cache key of the one response that all unknown versions share."""
 
 
 def features(view: ClusterCache) -> Features:
-    """Return the features that all brokers of the cluster support.
+    """Return the features for the response. A feature at level 0 is disabled, and is not listed as finalized.
 
-    Features change only when a broker starts, which also increases the epoch. All brokers compute the same epoch.
+    Clients use the *epoch* to tell which of two responses has the newer levels. The levels change only when a broker
+    starts, and a starting broker creates or takes over its Lease in the cluster store. The epoch is therefore the number of
+    Leases plus their takeovers, which all brokers compute alike.
     """
     levels = (
         (GROUP_VERSION, group_version(view)),
@@ -65,7 +73,10 @@ def features(view: ClusterCache) -> Features:
 
 
 class ApiVersionsHandler:
-    """Responds from cached bytes, with one frame per version."""
+    """Responds from a cache that has one encoded response for each request version.
+
+    The features depend on the broker's view of the cluster, so the cache is emptied whenever that view changes.
+    """
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
@@ -78,8 +89,10 @@ class ApiVersionsHandler:
         version = header.api_version
         software = decode_api_versions(frame, header.body_offset, version)
         ranges = self._broker.registry.ranges
+        # Only these versions name the client's software.
         if FIRST_FLEXIBLE <= version <= MAX_VERSION:
             if not is_valid_software(software):
+                # This builds an INVALID_REQUEST response, which must not enter the cache.
                 return build_api_versions_response(version, header.correlation_id, software, ranges)
             connection.client_software = (
                 software.name[:_MAX_SOFTWARE_LENGTH],
@@ -91,6 +104,7 @@ class ApiVersionsHandler:
         key = version if 0 <= version <= MAX_VERSION else _UNKNOWN_VERSION
         cached = self._frames.get(key)
         if cached is None:
+            # The correlation id 0 is a placeholder, which is replaced for each request below.
             cached = self._frames[key] = build_api_versions_response(
                 version, 0, software, ranges, features(self._broker.view)
             )

@@ -7,6 +7,13 @@ nothing, its partitions move to the other members. A classic group that is upgra
 gets a new one. As in Kafka, the assignors ignore racks.
 
 Version notes: v1 regular expressions, and member ids that the client generates (KIP-1082).
+
+In the consumer group protocol, this one request replaces JoinGroup, SyncGroup, Heartbeat and LeaveGroup. The member's epoch
+tells what it wants: 0 joins the group, a negative epoch leaves it, and a positive one continues the membership. A member
+sends most fields only when they change, so None means "as before" and differs from an empty list.
+
+The handler translates the request, checks the permissions and passes it to the group coordinator. The coordinator responds
+later through a *ticket* (`api.groups`).
 """
 
 from __future__ import annotations
@@ -40,9 +47,10 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         topic_names=None if topic_names is None else frozenset(topic_names),
         pattern=getattr(body, "subscribed_topic_regex", None),
         assignor=body.server_assignor,
-        owned=None if body.topic_partitions is None else _by_topic(body.topic_partitions),
+        owned=None if body.topic_partitions is None else _partitions_by_topic_id(body.topic_partitions),
         client_id=request.client_id or "",
-        client_host=f"/{connection.peer[0]}",
+        client_host=f"/{connection.peer[0]}",  # Kafka reports a host as Java prints it, with a leading slash
+        # Only the coordinator knows which topics a regular expression matches, so it must check those itself.
         may_describe=partial(broker.access.may, connection, DESCRIBE_TOPIC),
         api_version=request.version,
     )
@@ -56,6 +64,8 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     except KafkaError as error:
         ticket.respond(consumer_heartbeat_error(error.code, error.message))
         return ticket
+    # The coordinator first calls the second function, which reserves memory for a new or growing member and may reject the
+    # heartbeat. It then calls the first function on the shard, the part of the coordinator that has this group.
     broker.groups.run(
         heartbeat.group_id,
         ticket,
@@ -65,7 +75,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     return ticket
 
 
-def _by_topic(topics: Iterable[Any]) -> dict[bytes, frozenset[int]]:
+def _partitions_by_topic_id(topics: Iterable[Any]) -> dict[bytes, frozenset[int]]:
     """Return partitions by topic id. A request may list a topic more than once."""
     partitions_by_topic: dict[bytes, set[int]] = {}
     for topic in topics:

@@ -5,6 +5,10 @@ never match. POLICY_VIOLATION is returned if clients would have more than 10,000
 `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
+
+The handler validates each ACL on its own, and then stores the valid ones in the cluster store, from which all brokers read
+them. The response has one result for each ACL, in the order of the request. An invalid ACL gets its own error, and the
+valid ones share the result of storing them. An ACL that already exists counts as created. The code calls an ACL a *rule*.
 """
 
 from __future__ import annotations
@@ -39,10 +43,11 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         check_enabled(broker)
         topics.check_rules(broker.view)
     except KafkaError as error:
+        # The response has no top-level error code, so every ACL gets the error.
         return {"results": [_result(error)] * len(creations)}
     parsed_rules: list[AclRule | KafkaError] = [_parse_rule(creation) for creation in creations]
     valid_rules = [rule for rule in parsed_rules if isinstance(rule, AclRule)]
-    write_result = KafkaError(ErrorCode.NONE)
+    write_result = KafkaError(ErrorCode.NONE)  # the code NONE means success
     if valid_rules:
         try:
             await create_rules(broker, valid_rules)
@@ -67,6 +72,7 @@ def _parse_rule(creation: Any) -> AclRule | KafkaError:
             )
         )
     except ValueError as error:
+        # Either `check_rule` has rejected the ACL, or one of its numbers is not a member of its enum.
         return KafkaError(ErrorCode.INVALID_REQUEST, f"Invalid rule: {error}")
 
 

@@ -7,6 +7,10 @@ manual assignment is stored as an annotation of the Topic, and must not name bro
 drained (INVALID_REPLICA_ASSIGNMENT).
 
 Version notes: v2 flexible, v3 THROTTLING_QUOTA_EXCEEDED (KIP-599).
+
+The broker does not create partitions itself. For each topic, the handler validates the new count and writes it to the Topic
+object, the Kubernetes resource with the topic's desired state. It then waits until the operator has created the partitions
+(`api.topic_changes`). The topics of a request are handled concurrently, and succeed or fail independently.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ KEY = ApiKey.CREATE_PARTITIONS
 MAX_TOPICS = 5_000
 """Most topics that one request may change."""
 _MAX_CONCURRENCY = 16
+"""Most topics of one request that are changed at the same time, which limits the load on the cluster store."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -61,13 +66,15 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if not allowed:
         return {"results": rows}
     semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
+    # All topics reserve their new partitions from this one capacity, so that together they stay within the cluster's
+    # limits. The requested totals include the existing partitions, so their sum is an upper estimate of what is added.
     capacity = await find_capacity(broker, sum(max(requested.count, 0) for requested in allowed))
 
     async def grow_one(requested: Any) -> dict[str, Any]:
         async with semaphore:
             await asyncio.sleep(0)  # yield to other connections between topics
             try:
-                await _grow(broker, request, requested, capacity, deadline)
+                await _add_partitions(broker, request, requested, capacity, deadline)
             except KafkaError as error:
                 return _result(requested.name, error)
             return _result(requested.name, KafkaError(ErrorCode.NONE))
@@ -76,7 +83,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     return {"results": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
-async def _grow(
+async def _add_partitions(
     broker: BrokerApi, request: Request, requested: Any, capacity: PartitionCapacity, deadline: float
 ) -> None:
     """Raise the partition count of one topic, and wait until the new partitions have leaders. Raises KafkaError."""
@@ -86,6 +93,8 @@ async def _grow(
     topic = topics.check_partition_count(broker.view, requested.name, requested.count, assignments)
     first_partition = topic.partition(0)
     assert first_partition is not None, "a topic has partitions"
+    # Find how many replicas each new partition counts toward the limit per broker. A topic with the default replication
+    # factor has its own rule, because the built-in default must not make a request fail.
     default_factor = topic.slices[0].default_factor
     counted_replicas = len(first_partition.replicas)
     if default_factor is not None:
@@ -99,6 +108,8 @@ async def _grow(
     if request.body.validate_only:
         await check_topic(broker, topic, decide)
         return
+    # Charge the client's quota for partition changes. If the quota is exhausted, a request version that knows
+    # THROTTLING_QUOTA_EXCEEDED gets that error (`strict`). An older client proceeds, and is throttled afterwards.
     broker.quotas.record_mutation(
         request.connection, added_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
     )
@@ -114,6 +125,7 @@ async def _grow(
 
 
 def _have_leaders(topic: TopicView | None, numbers: range) -> bool:
+    """Return whether the partitions with these indexes exist and have leaders. `topic` is None if it was deleted."""
     if topic is None or topic.partition_count < numbers.stop:
         return False
     states = (topic.partition(number) for number in numbers)

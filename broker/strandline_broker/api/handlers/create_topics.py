@@ -13,6 +13,14 @@ annotation of the Topic, and must not name brokers that are being removed, cordo
 
 Version notes: v4 default partition count and replication factor (-1), v5 returns the configuration, v6
 THROTTLING_QUOTA_EXCEEDED (KIP-599), v7 returns the topic id.
+
+The broker does not create a topic itself. The topics of a request go through these steps concurrently, and succeed or fail
+independently:
+
+1. The handler validates the topic and fills in the defaults. The result is the topic's *plan* (`api.topics`).
+2. It reserves the partitions, so that the topics of the request together stay within the cluster's limits.
+3. It writes a Topic object, the Kubernetes resource with the topic's desired state, and waits until the operator has
+   created the partitions (`api.topic_changes`). A request that only validates skips this step.
 """
 
 from __future__ import annotations
@@ -42,6 +50,7 @@ KEY = ApiKey.CREATE_TOPICS
 MAX_TOPICS = 5_000
 """Most topics that one request may create. Kafka's limit of 10,000 metadata records allows about as many."""
 _MAX_CONCURRENCY = 16
+"""Most topics of one request that are validated or access the cluster store at the same time."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -61,6 +70,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if times > 1
     ]
     access, connection = broker.access, request.connection
+    # As in Kafka, Create on the cluster allows every topic. Without it, the client needs Create on each topic's name.
     may_create_any = access.may(connection, CREATE_ON_CLUSTER)
     allowed = []
     for requested in request.body.topics:
@@ -73,6 +83,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             rows.append(_error_row(requested.name, denial))
     if allowed:
         semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
+        # An estimate is enough here. `num_partitions` is -1 both with a manual assignment and for the default count.
         partition_counts = (
             max(requested.num_partitions, len(requested.assignments), 1) for requested in allowed
         )
@@ -104,22 +115,26 @@ async def _create(
     try:
         async with semaphore:
             await asyncio.sleep(0)  # yield to other connections between topics
-            plan = _plan(broker, request, requested, planned)
+            plan = _plan_requested_topic(broker, request, requested, planned)
             reserve_partitions(capacity, plan.partitions, plan.counted_replicas)
             planned.append(plan)
         topic_id, replicas = None, plan.replicas
         if not request.body.validate_only:
+            # Charge the client's quota for partition changes. If the quota is exhausted, a request version that knows
+            # THROTTLING_QUOTA_EXCEEDED gets that error (`strict`). An older client proceeds, and is throttled afterwards.
             broker.quotas.record_mutation(
                 request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
             )
             topic = await create_topic(broker, plan, deadline, semaphore)
             topic_id = topic.topic_id
             if plan.default is not None:
+                # The client left the replication factor to the operator, so report what the operator has chosen.
                 replicas = current_factor(topic)
     except KafkaError as error:
         return _error_row(requested.name, error)
     created = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
     if not broker.access.may(request.connection, DESCRIBE_TOPIC_CONFIGS, plan.name):
+        # The creation has succeeded, but the permission to create a topic does not include reading its settings.
         return {**created, "topic_config_error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "configs": []}
     return {
         **created,
@@ -130,6 +145,7 @@ async def _create(
 
 
 def _config_rows(broker: BrokerApi, plan: NewTopic) -> list[dict[str, Any]]:
+    """Return all settings of the new topic for the response, including those that it inherits."""
     entries = topic_entries(plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view))
     return [
         {
@@ -143,7 +159,9 @@ def _config_rows(broker: BrokerApi, plan: NewTopic) -> list[dict[str, Any]]:
     ]
 
 
-def _plan(broker: BrokerApi, request: Request, requested: Any, planned: list[NewTopic]) -> NewTopic:
+def _plan_requested_topic(
+    broker: BrokerApi, request: Request, requested: Any, planned: list[NewTopic]
+) -> NewTopic:
     """Validate one topic of the request, and apply the defaults. Raises KafkaError."""
     assignments: dict[int, tuple[int, ...]] = {}
     for assignment in requested.assignments:

@@ -4,6 +4,12 @@ Differences from Kafka: ACLs that a User resource declares are not deleted and r
 request unless `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
+
+A request has *filters*, each of which can match many ACLs. The response lists the matches of each filter.
+
+An ACL (in the code, a *rule*) is owned by Kafka clients if CreateAcls made it, or by a User resource that declares it. The
+same ACL can have several owners, each with its own copy. This request deletes only the copy of Kafka clients. If another
+copy remains, the ACL still applies, and its row in the response has an error that names the owners.
 """
 
 from __future__ import annotations
@@ -34,7 +40,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         stored = await read_client_rules(broker)
     except KafkaError as error:
         return {"filter_results": [_error_row(error)] * len(filters)}
-    # Several owners may have the same ACL. Only the copy that Kafka clients created can be deleted.
+    # Find the owners of each ACL. The ACLs of clients were just read from the cluster store, because this broker's cache
+    # may lack a recent one. The cache adds those of User resources.
     owners: dict[AclRule, set[str]] = {}
     cached = broker.view.access_rules() or ()
     for rule_set in (*stored, *cached):
@@ -81,4 +88,5 @@ def _acl_row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
 
 
 def _error_row(error: KafkaError) -> dict[str, Any]:
+    """Return the result of a filter that has failed. The response has no top-level error code."""
     return {"error_code": error.code, "error_message": error.message or None, "matching_acls": []}

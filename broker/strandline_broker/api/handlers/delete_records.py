@@ -6,6 +6,10 @@ second, even if the client's timeout is shorter. Topics that `Cluster.spec.kafka
 A mirrored topic accepts the request until its promotion, even if its `cleanup.policy` is only `compact`.
 
 Version notes: v2 flexible.
+
+For each partition, the client names an offset, and the leader deletes the records before it by advancing the log start
+offset. The response has the partition's *low watermark*, which is the lowest log start offset among its live replicas. All
+partitions of a request are handled concurrently, and succeed or fail independently.
 """
 
 from __future__ import annotations
@@ -28,8 +32,10 @@ KEY = ApiKey.DELETE_RECORDS
 _HIGH_WATERMARK = -1
 """The offset with which a client deletes all records below the high watermark."""
 _NO_LOW_WATERMARK = -1
+"""The low watermark in the row of a partition that has an error."""
 _MIN_TIMEOUT_MS = 1000
 _MAX_CONCURRENCY = 16
+"""Most policy checks of one request that run at the same time, because each may read the cluster store."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -39,6 +45,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
 
     async def delete_from(topic: Any, row: dict[str, Any]) -> None:
+        """Delete the records of one topic's partitions, and put their results into the topic's `row` of the response."""
         async with semaphore:
             error = await _policy_error(broker, topic.name)
         deletions = (
@@ -64,7 +71,11 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 async def _policy_error(broker: BrokerApi, topic: str) -> KafkaError | None:
-    """Return the error if `kafkaAdmin` does not let clients delete records of this topic, or None."""
+    """Return the error if the policy `kafkaAdmin` does not let clients delete records of this topic, or None.
+
+    The policy can depend on who created the topic, which only the Topic object in the cluster store tells. That read is
+    skipped if clients may change every topic. It is also skipped for an unknown topic, which gets its error later.
+    """
     view = broker.view
     if topics.may_change_all(view) or view.topic_by_name(topic) is None:
         return None
@@ -87,6 +98,8 @@ async def _delete(
                 ErrorCode.INVALID_TOPIC_EXCEPTION, f"cannot delete records of internal topic {topic}"
             )
         partition = broker.partition(topic, requested.partition_index)
+        # The policy's error is raised only now, so that an internal topic, an unknown partition or a wrong leader is
+        # reported first.
         if rejection is not None:
             raise rejection
         offset = partition.high_watermark if requested.offset == _HIGH_WATERMARK else requested.offset

@@ -1,10 +1,17 @@
 """DeleteShareGroupOffsets (key 92), version 0 (KIP-932).
 
 Differences from Kafka: a deletion that fails halfway is completed in the background.
+
+A share group keeps *state* for each partition that it consumes: its start offset, and what it has delivered and
+acknowledged since. This request deletes that state for whole topics. The group must have no members.
+
+The handler rejects denied and unknown topics itself. It passes the others to the group coordinator, which runs one change
+of a group at a time. The coordinator reports a result for each partition, but the response has only one row for each topic.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from uuid import UUID
 
 from strandline_broker.api.authorization import DELETE_GROUP, READ_TOPIC
@@ -53,18 +60,17 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     lifecycle = broker.groups.share_lifecycle
 
     async def delete() -> Body:
+        """Delete the state and complete the response. The coordinator calls this when it is this request's turn."""
         try:
             outcomes = await lifecycle.delete_offsets(group_id, names_by_id)
         except KafkaError as error:
             return share_offsets_error(error.code, error.message)
-        code_by_topic: dict[bytes, ErrorCode] = {}
-        for (topic_id, _), code in outcomes.items():
-            if not code_by_topic.get(topic_id):  # a topic reports the first error of its partitions
-                code_by_topic[topic_id] = code
+        code_by_topic = _first_error_by_topic(outcomes)
         for topic_id, name in names_by_id.items():
             if topic_id in code_by_topic:
                 rows.append(_row(name, UUID(bytes=topic_id), code_by_topic[topic_id]))
             else:
+                # The topic exists, but the group had no state for any of its partitions.
                 unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 rows.append(_row(name, ZERO_UUID, unknown, "There is no offset information to delete."))
         return {**error_fields(ErrorCode.NONE), "responses": rows}
@@ -72,6 +78,15 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     ticket = PendingGroupRequest(request, share_offsets_error)
     lifecycle.submit(group_id, ticket, delete)
     return ticket
+
+
+def _first_error_by_topic(outcomes: Mapping[tuple[bytes, int], ErrorCode]) -> dict[bytes, ErrorCode]:
+    """Reduce the results of partitions to one for each topic id: the first error, or NONE if all have succeeded."""
+    code_by_topic: dict[bytes, ErrorCode] = {}
+    for (topic_id, _), code in outcomes.items():
+        if code_by_topic.get(topic_id, ErrorCode.NONE) == ErrorCode.NONE:
+            code_by_topic[topic_id] = code
+    return code_by_topic
 
 
 def _row(name: str, topic_id: UUID, code: ErrorCode, message: str = "") -> Row:

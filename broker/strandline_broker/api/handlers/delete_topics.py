@@ -5,6 +5,13 @@ Differences from Kafka: the response is sent when the topic is hidden from clien
 be deleted by name. Internal topics, and topics that `Cluster.spec.kafkaAdmin` protects, return POLICY_VIOLATION.
 
 Version notes: v5 error messages and THROTTLING_QUOTA_EXCEEDED (KIP-599), v6 topic ids.
+
+The broker does not delete a topic itself. It deletes the Topic object, the Kubernetes resource with the topic's desired
+state, and waits until the operator has hidden the topic (`api.topic_changes`). The topics of a request are handled
+concurrently, and succeed or fail independently.
+
+A topic is *unserved* if it has a Topic object but no partitions, for example because the operator has rejected it. Clients
+cannot see such a topic, but its object keeps them from creating the topic again, so they must be able to delete it.
 """
 
 from __future__ import annotations
@@ -33,7 +40,9 @@ KEY = ApiKey.DELETE_TOPICS
 MAX_TOPICS = 5_000
 """Most topics that one request may delete."""
 _MAX_CONCURRENCY = 16
+"""Most topics of one request that are deleted at the same time, which limits the load on the cluster store."""
 _FIRST_WITH_TOPIC_IDS = 6
+"""The first version in which a request may name a topic by its id."""
 
 
 class _TopicRef(NamedTuple):
@@ -53,7 +62,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be deleted with one request."
         )
         return {"responses": [_result_row(ref, excess) for ref in dict.fromkeys(requested)]}
-    refs, rows = _validate(broker, request.connection, requested)
+    refs, rows = _select_deletable(broker, request.connection, requested)
     unserved = await _find_unserved_names(broker, refs)
     semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
 
@@ -71,10 +80,13 @@ def _requested_topics(request: Request) -> list[_TopicRef]:
     return [_TopicRef(topic.name, topic.topic_id) for topic in request.body.topics]
 
 
-def _validate(
+def _select_deletable(
     broker: BrokerApi, connection: Connection, refs: list[_TopicRef]
 ) -> tuple[list[_TopicRef], list[dict[str, Any]]]:
-    """Return the distinct, valid and authorized topics, and the error rows of the others."""
+    """Split the entries of a request into the topics to delete and the error rows of the rest.
+
+    An entry is rejected if it is malformed, if it is repeated, or if the client may not delete the topic.
+    """
     rows: list[dict[str, Any]] = []
     distinct: dict[UUID | str, _TopicRef] = {}
     for ref, count in Counter(refs).items():
@@ -92,6 +104,7 @@ def _validate(
         if error_row is not None:
             rows.append(error_row)
             continue
+        # Two different entries can still mean the same topic, one by its name and one by its id.
         key = _identity(broker, ref)
         if key in distinct:
             rows.append(_invalid_row(ref, "The provided topic name maps to an ID that was already supplied."))
@@ -114,7 +127,11 @@ def _invalid_row(ref: _TopicRef, message: str) -> dict[str, Any]:
 
 
 def _denial_row(broker: BrokerApi, connection: Connection, ref: _TopicRef) -> dict[str, Any] | None:
-    """Return the error row if the client may not delete the topic. Return None if it may, or if the id is unknown."""
+    """Return the error row if the client may not delete a topic, or None if the deletion may proceed.
+
+    ACLs apply to names, so an unknown id cannot be checked. It passes here, and `_delete` reports it as unknown. A denied
+    client learns a topic's name, or whether the topic exists, only if it may describe that topic.
+    """
     access, view = broker.access, broker.view
     topic = view.topic_by_id(ref.topic_id) if ref.topic_id is not None else None
     name = topic.topic_name if topic is not None else ref.name
@@ -136,7 +153,11 @@ def _not_hosted(code: ErrorCode) -> KafkaError:
 
 
 async def _find_unserved_names(broker: BrokerApi, refs: list[_TopicRef]) -> set[str]:
-    """Return the names that have a Topic object but no partitions. Lists the Topic objects at most once."""
+    """Return the requested names that belong to unserved topics.
+
+    Brokers do not cache Topic objects, so this lists them in the cluster store, once for the whole request. If that fails,
+    the result is empty and the topics are reported as unknown.
+    """
     unknown = {ref.name for ref in refs if ref.name and broker.view.topic_by_name(ref.name) is None}
     if not unknown:
         return set()
@@ -167,11 +188,15 @@ async def _delete(
         return _result_row(ref, KafkaError(ErrorCode.NONE))
     resolved = _TopicRef(topic.topic_name, topic.topic_id)
     try:
+        # Charge the client's quota for partition changes. If the quota is exhausted, a request version that knows
+        # THROTTLING_QUOTA_EXCEEDED gets that error (`strict`). An older client proceeds, and is throttled afterwards.
         broker.quotas.record_mutation(
             request.connection, topic.partition_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
         )
         await delete_topic(broker, topic, deadline)
     except KafkaError as error:
+        # Another request may have deleted the topic first. The error must then match the way this request named the topic,
+        # by id or by name.
         is_already_deleted = error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return _result_row(resolved, _not_hosted(unknown_code) if is_already_deleted else error)
     return _result_row(resolved, KafkaError(ErrorCode.NONE))

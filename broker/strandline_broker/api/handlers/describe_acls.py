@@ -4,6 +4,13 @@ Differences from Kafka: the response includes the ACLs that User resources decla
 `strandline.io/users` selects these, and `strandline.io/clients` those that Kafka clients created.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
+
+The handler responds from this broker's cached copy of the cluster store. ACLs (in the code, *rules*) are stored in *rule
+sets*, and each set records whether Kafka clients or a User resource manage it. Kafka's filter has no field for that source,
+so two reserved values of its principal select it. They cannot be mistaken for a principal, which always has a colon. A
+mirror uses them to find out which ACLs of its target cluster are declared by resources.
+
+The handlers of CreateAcls and DeleteAcls share the helper functions of this module.
 """
 
 from __future__ import annotations
@@ -50,6 +57,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     elif acl_filter.principal == ACLS_OF_USERS:
         rule_sets = [rule_set for rule_set in rule_sets if rule_set.managed_by != CREATED_BY_KAFKA_ADMIN]
         acl_filter = acl_filter._replace(principal=None)
+    # Several rule sets can have the same ACL, which is listed only once.
     rules = {rule for rule_set in rule_sets for rule in rule_set.rules}
     acls_by_resource: dict[tuple[int, str, int], list[dict[str, Any]]] = {}
     for rule in sorted(rule for rule in rules if acl_filter.matches(rule)):
@@ -75,7 +83,11 @@ def check_enabled(broker: BrokerApi) -> None:
 
 
 def filter_of(item: Any) -> AclFilter:
-    """Parse a filter of DescribeAcls or DeleteAcls. Raises KafkaError(INVALID_REQUEST) for unknown enum values."""
+    """Return the filter in a DescribeAcls request, or in one entry of a DeleteAcls request.
+
+    Each enum field may also be `ANY`. The pattern type may be `MATCH`, which selects all ACLs that apply to the named
+    resource, including prefixed and wildcard ones. Raises KafkaError(INVALID_REQUEST) for any other unknown value.
+    """
     enum_fields = (
         (item.resource_type_filter, {ANY, *ResourceType}),
         (item.pattern_type_filter, {ANY, MATCH, *PatternType}),

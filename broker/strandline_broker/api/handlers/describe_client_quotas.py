@@ -3,6 +3,14 @@
 Differences from Kafka: IP quotas are not supported, so none are listed.
 
 Version notes: v1 flexible.
+
+A quota belongs to an *entity*, which is a user, a client id, or a pair of both. In place of a name, an entity can have the
+*default*, which applies to every user or client id without a quota of its own.
+
+A request is a filter with at most one *component* for each entity type. A component matches one name, the default, or
+anything. For example, the filter user="alice" matches the quota of that user, and also the quota of that user with the
+client id "billing". A *strict* filter matches only the first, because it excludes entities with types that it does not
+name.
 """
 
 from __future__ import annotations
@@ -21,11 +29,12 @@ from strandline_cluster.quotas import DEFAULT, Entity
 KEY = ApiKey.DESCRIBE_CLIENT_QUOTAS
 
 USER, CLIENT_ID, IP = "user", "client-id", "ip"
-"""Entity types."""
+"""The entity types, as the protocol spells them."""
 _TYPES: Final = (USER, CLIENT_ID, IP)
 _EXACT, _DEFAULT, _ANY = range(3)
 """Match types: one name, the default entity, or any name."""
 _MATCHES_NOTHING: Final = "\0"
+"""Replaces an empty name in a filter. `DEFAULT` is the empty string too, and an exact match must not select it."""
 _Filter = dict[str, str | None]
 """The requested name by entity type. None matches any name."""
 
@@ -35,7 +44,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     try:
         broker.access.check(request.connection, DESCRIBE_CLUSTER_CONFIGS)
         topics.check_rules_are_known(broker.view, "quotas")
-        wanted = _read_filter(request.body.components)
+        wanted = _parse_filter(request.body.components)
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "entries": None}
     entries = []
@@ -43,6 +52,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         entity = parts_of(quota.entity)
         if not _matches(entity, wanted, strict=request.body.strict):
             continue
+        # `DEFAULT` is the empty string here, but the protocol sends the default as a null name.
         entity_rows = [{"entity_type": kind, "entity_name": name or None} for kind, name in entity.items()]
         value_rows = [{"key": limit.value, "value": value} for limit, value in quota.limits.items()]
         entries.append({"entity": entity_rows, "values": value_rows})
@@ -55,7 +65,7 @@ def parts_of(entity: Entity) -> dict[str, str]:
     return {kind: name for kind, name in parts if name is not None}
 
 
-def _read_filter(components: Iterable[Any]) -> _Filter:
+def _parse_filter(components: Iterable[Any]) -> _Filter:
     """Return the requested name for each entity type, where None matches any name. Raises KafkaError."""
     wanted: _Filter = {}
     for component in components:
@@ -76,7 +86,7 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
                 ErrorCode.INVALID_REQUEST, f"Match type {match_type} for {kind} cannot be used with {match!r}"
             )
         if match_type == _EXACT:
-            # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
+            # No entity has an empty name, so an exact match on that name must find nothing.
             wanted[kind] = match or _MATCHES_NOTHING
         elif match_type == _DEFAULT:
             wanted[kind] = DEFAULT

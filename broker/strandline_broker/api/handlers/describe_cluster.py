@@ -4,6 +4,10 @@ Differences from Kafka: the controller id is the lowest id of a live broker, bec
 Kafka returns a random broker.
 
 Version notes: v1 endpoint type (KIP-919; only broker endpoints are supported), v2 fenced brokers (KIP-1073).
+
+Admin clients use this request to list the brokers without also fetching topics. A broker has one address for each of its
+listeners, and the client gets the addresses of the listener that it has connected to. The brokers are known from their
+Leases, the objects in the cluster store that they keep renewing (`api.brokers`).
 """
 
 from __future__ import annotations
@@ -20,11 +24,12 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.DESCRIBE_CLUSTER
 
 _BROKERS, _CONTROLLERS = 1, 2
-"""Endpoint types."""
+"""The kinds of nodes that a client can ask for. Strandline has no KRaft controllers, so it describes only brokers."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return the cluster id and the brokers."""
+    # Older versions lack some fields, which is why they are read with a default.
     body = request.body
     endpoint_type = getattr(body, "endpoint_type", _BROKERS)
     if endpoint_type != _BROKERS:
@@ -48,14 +53,18 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _broker_rows(broker: BrokerApi, listener: str, *, include_fenced: bool) -> list[dict[str, Any]]:
+    """Return a row for each broker that has this listener, in the order of their ids.
+
+    A *fenced* broker has a Lease but is not available to clients. It is listed only if `include_fenced` is set.
+    """
     rows = []
     unfenced_ids = live_ids(broker.view, broker.config.broker_id)
     for broker_id, lease in sorted(broker.view.leases.items()):
-        is_live = broker_id in unfenced_ids
+        is_fenced = broker_id not in unfenced_ids
         address = lease.listeners.get(listener)
         if address is None:
             continue  # the broker does not have this listener
-        if not is_live and not include_fenced:
+        if is_fenced and not include_fenced:
             continue
         rows.append(
             {
@@ -63,13 +72,14 @@ def _broker_rows(broker: BrokerApi, listener: str, *, include_fenced: bool) -> l
                 "host": address.host,
                 "port": address.port,
                 "rack": lease.rack,
-                "is_fenced": not is_live,
+                "is_fenced": is_fenced,
             }
         )
     return rows
 
 
 def _wrong_endpoint(endpoint_type: int) -> Mapping[str, Any]:
+    """Return the error response for a client that has asked for controllers, or for an unknown kind of node."""
     if endpoint_type == _CONTROLLERS:
         error = ErrorCode.MISMATCHED_ENDPOINT_TYPE
         message = (

@@ -11,6 +11,14 @@ A request that names only the key `strandline.lost`, or only `strandline.share.l
 have not processed (`api.group_counts`). Like committed offsets, these need Describe on the group and the topic.
 
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
+
+A request names *resources*, each of which is a topic, a broker or a group. The response has a result for each resource,
+with one *entry* for each of its settings. `api.config_entries` works out the value and the source of each entry. This
+module checks the permissions, selects the requested keys and builds the rows of the response.
+
+Kafka has no API for the number of records that a group has missed, so these counts are returned as if they were settings of
+the group. A record is *lost* if it was deleted before the group read it. It is *dropped* if a share group gave up on it at
+the delivery limit.
 """
 
 from __future__ import annotations
@@ -57,6 +65,7 @@ _DROPPED_KEY = re.compile(re.escape(DROPPED_PREFIX) + r"(.{1,249})-([0-9]{1,9})"
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Describe each distinct resource."""
+    # If a request names a resource twice, its first entry decides which keys are returned.
     resources: dict[tuple[int, str], Any] = {}
     for resource in request.body.resources:
         resources.setdefault((resource.resource_type, resource.resource_name), resource)
@@ -68,6 +77,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {non_topic_count}.",
         )
         return {"results": [_error_row(resource, excess) for resource in resources.values()]}
+    # A request in which every resource is a group with the same special key asks for counts of records instead of settings.
+    # The test of `non_topic_count` excludes an empty request, for which `all` would be true.
     for key in (LOST_KEY, SHARE_LOST_KEY):
         if non_topic_count and all(_requests_only_key(resource, key) for resource in resources.values()):
             return _describe_losses(broker, request, resources.values(), key)
@@ -89,7 +100,11 @@ def _requests_only_key(resource: Any, key: str) -> bool:
 async def _describe_losses(
     broker: BrokerApi, request: Request, resources: Collection[Any], key: str
 ) -> Mapping[str, Any]:
-    """Respond to a request in which every resource is a group that names only `key`."""
+    """Return the counts of the records that some groups have missed, in place of their settings.
+
+    `key` is `LOST_KEY` for consumer groups, or `SHARE_LOST_KEY` for share groups. Counts are collected only for the groups
+    that the client may describe. The other groups get their error from `_Describer.describe_losses`.
+    """
     names = [resource.resource_name for resource in resources]
     permitted = [name for name in names if broker.access.may(request.connection, DESCRIBE_GROUP, name)]
     if key == LOST_KEY:
@@ -109,6 +124,7 @@ async def _describe_losses(
 
 
 def _count_entry(key: str, count: int | None) -> ConfigEntry:
+    """Return a count in the form of a read-only setting. A count of None becomes a null value."""
     value = None if count is None else str(count)
     return ConfigEntry(key, value, ConfigType.LONG, "", ConfigSource.UNKNOWN, read_only=True, synonyms=())
 
@@ -134,18 +150,23 @@ def _error_row(resource: Any, error: KafkaError) -> dict[str, Any]:
 
 
 class _Describer:
-    """Builds the results of one request. Rows for inherited settings are built once and shared between topics."""
+    """Builds the results of one request.
+
+    A tool may describe thousands of topics at once, and most settings of a topic are inherited from the cluster's defaults.
+    The rows of those settings are therefore built once for the request, and shared between the topics.
+    """
 
     def __init__(self, broker: BrokerApi, request: Request) -> None:
         body = request.body
         self._broker = broker
         self._connection = request.connection
-        self._synonyms: bool = body.include_synonyms
-        self._documentation: bool = getattr(body, "include_documentation", False)
+        self._include_synonyms: bool = body.include_synonyms
+        self._include_documentation: bool = getattr(body, "include_documentation", False)
         self._defaults = config_defaults(broker.view)
         self._has_grace_period = grace_period_ms(broker.view) > 0
-        # The rows of inherited settings by whether the topic is uploaded by default, and then by setting.
-        self._inherited: dict[bool, dict[str, dict[str, Any]]] = {}
+        # The shared rows by setting name. There are two sets, because the defaults differ between topics that upload their
+        # records to the cluster's bucket (True) and topics that do not (False).
+        self._inherited_rows: dict[bool, dict[str, dict[str, Any]]] = {}
 
     def describe(self, resource: Any) -> dict[str, Any]:
         """Return the result for one resource."""
@@ -154,16 +175,20 @@ class _Describer:
             authorize_config(self._broker, self._connection, kind, name, alter=False)
             # As in Kafka, an empty list of keys also selects all keys.
             keys = frozenset(resource.configuration_keys or ())
-            rows = self._rows(kind, name)
+            rows = self._resource_rows(kind, name)
             configs = [row for row in rows if not keys or row["name"] in keys]
             if kind == ResourceType.GROUP:
-                configs += map(self._row, self._dropped_entries(name, sorted(keys)))
+                configs += map(self._entry_row, self._dropped_entries(name, sorted(keys)))
         except KafkaError as error:
             return _error_row(resource, error)
         return _result_row(resource, configs)
 
     def describe_losses(self, resource: Any, counts: GroupCounts) -> dict[str, Any]:
-        """Return the result with a group's counts."""
+        """Return the result for one group, with its counts for the topics that the client may describe.
+
+        Each kind of count starts with an entry that has the plain key and no value, which confirms that this broker
+        supports that kind. The counts follow under keys such as "strandline.lost.orders-3".
+        """
         access = self._broker.access
         denial = access.denial(self._connection, DESCRIBE_GROUP, resource.resource_name)
         if denial is not None:
@@ -174,7 +199,7 @@ class _Describer:
             for (topic, index), count in by_partition.items():
                 if access.may(self._connection, DESCRIBE_TOPIC, topic):
                     entries.append(_count_entry(f"{key}.{topic}-{index}", count))
-        return _result_row(resource, [self._row(entry) for entry in entries])
+        return _result_row(resource, [self._entry_row(entry) for entry in entries])
 
     def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:
         """Yield the count for each key `strandline.dropped.TOPIC-PARTITION` that the client may see."""
@@ -189,10 +214,10 @@ class _Describer:
             if count is not None:
                 yield _count_entry(key, count)
 
-    def _rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
+    def _resource_rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
         if resource_type == ResourceType.TOPIC:
             return self._topic_rows(name)
-        return (self._row(entry) for entry in self._entries(resource_type, name))
+        return (self._entry_row(entry) for entry in self._non_topic_entries(resource_type, name))
 
     def _topic_rows(self, name: str) -> Iterable[dict[str, Any]]:
         """Return the rows of the inherited settings, overridden by the topic's own. Raises KafkaError."""
@@ -200,17 +225,19 @@ class _Describer:
         topic = self._broker.view.topic_by_name(name)
         if topic is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        tiering = has_tiering(self._broker.view) and not topics.is_internal(name)
-        if tiering not in self._inherited:
-            entries = inherited_entries(self._defaults, tiering=tiering)
-            self._inherited[tiering] = {key: self._row(entry) for key, entry in entries.items()}
+        is_tiered = has_tiering(self._broker.view) and not topics.is_internal(name)
+        if is_tiered not in self._inherited_rows:
+            entries = inherited_entries(self._defaults, tiering=is_tiered)
+            self._inherited_rows[is_tiered] = {key: self._entry_row(entry) for key, entry in entries.items()}
+        # The operator delays a shorter default retention for a grace period. During that time the topic does not inherit
+        # the new default yet, so the response must show the retention that still applies.
         is_delayable = self._has_grace_period and not topics.is_internal(name)
         config = with_former_retention(topic.config, self._defaults) if is_delayable else topic.config
         own = own_entries(config, self._defaults)
-        own_rows = {key: self._row(entry) for key, entry in own.items()}
-        return (self._inherited[tiering] | own_rows).values()
+        own_rows = {key: self._entry_row(entry) for key, entry in own.items()}
+        return (self._inherited_rows[is_tiered] | own_rows).values()
 
-    def _entries(self, resource_type: int, name: str) -> Iterable[ConfigEntry]:
+    def _non_topic_entries(self, resource_type: int, name: str) -> Iterable[ConfigEntry]:
         """Return the settings of a resource that is not a topic. Raises KafkaError."""
         if resource_type == ResourceType.GROUP:
             if not name:
@@ -236,16 +263,23 @@ class _Describer:
         if not name:
             return default_broker_entries(cluster_wide)
         own = dynamic.get(str(config.broker_id), {})
+        return broker_entries(self._static_settings(), self._defaults, own, cluster_wide)
+
+    def _static_settings(self) -> dict[str, tuple[str | None, str, str, str | None]]:
+        """Return the settings that this broker was started with, each as its value, type, documentation and default.
+
+        The Cluster resource may override two of them. For those, the result has the values that are in effect.
+        """
+        config = self._broker.config
         static = dict(config.kafka_configs())
-        # The Cluster may override these two settings, so report the values that are in effect.
         _, kind, documentation, default = static[AUTO_CREATE_TOPICS]
         static[AUTO_CREATE_TOPICS] = (str(is_enabled(self._broker)).lower(), kind, documentation, default)
         _, kind, documentation, _ = static[_DEFAULT_FACTOR]
         factor = default_factor(self._broker.view.cluster, config.default_replication_factor)
         static[_DEFAULT_FACTOR] = (str(factor.replicas), kind, documentation, str(BUILT_IN_FACTOR))
-        return broker_entries(static, self._defaults, own, cluster_wide)
+        return static
 
-    def _row(self, entry: ConfigEntry) -> dict[str, Any]:
+    def _entry_row(self, entry: ConfigEntry) -> dict[str, Any]:
         synonyms = [
             {"name": synonym.name, "value": synonym.value, "source": synonym.source}
             for synonym in entry.synonyms
@@ -256,7 +290,7 @@ class _Describer:
             "read_only": entry.read_only,
             "config_source": entry.source,
             "is_sensitive": False,
-            "synonyms": synonyms if self._synonyms else [],
+            "synonyms": synonyms if self._include_synonyms else [],
             "config_type": entry.type,
-            "documentation": entry.documentation if self._documentation else None,
+            "documentation": entry.documentation if self._include_documentation else None,
         }

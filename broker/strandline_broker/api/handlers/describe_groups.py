@@ -4,6 +4,13 @@ Differences from Kafka: none known.
 
 Version notes: v3 authorized operations (KIP-430), v4 static membership, v5 flexible, v6 GROUP_ID_NOT_FOUND with a message
 instead of the state Dead (KIP-1043).
+
+This request describes groups of the classic protocol, whose members use JoinGroup and SyncGroup. The group coordinator
+builds each description from its memory. The handler adds the permission check and, if the client asks for them, the
+operations that the client may perform on the group.
+
+A description includes every member's metadata and assignment, so it can be large. `encode_limited_rows` limits the size of
+the response, and lets other clients be served while a long one is built.
 """
 
 from __future__ import annotations
@@ -37,9 +44,12 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
 def _describe(
     broker: BrokerApi, request: Request, group_id: str, *, show_operations: bool
 ) -> Mapping[str, Any]:
+    """Return a group's row, which has an error if the client is denied or this broker cannot describe the group."""
     access, connection = broker.access, request.connection
     try:
         access.check(connection, DESCRIBE_GROUP, group_id)
+        # The shard is the part of the coordinator that has this group. It needs the request's version, because that decides
+        # whether an unknown group is an error or has the state Dead.
         group = broker.groups.shard(group_id).describe_group(group_id, request.version)
     except KafkaError as error:
         return _error_row(group_id, error)

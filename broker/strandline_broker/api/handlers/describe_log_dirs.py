@@ -3,6 +3,9 @@
 Differences from Kafka: a broker has a single log directory. Replicas that are pending deletion are omitted.
 
 Version notes: v2 flexible, v3 top-level error code, v4 total and usable bytes (KIP-827).
+
+Tools such as `kafka-log-dirs` use this request to learn how much disk space each replica takes, and how much is left. A
+broker describes only its own replicas, so a tool sends the request to every broker.
 """
 
 from __future__ import annotations
@@ -25,14 +28,18 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if denial is not None:
         return {"error_code": denial.code, "results": []}
     topics = request.body.topics
+    # A null list of topics selects all replicas, whereas an empty list selects none.
     wanted: set[tuple[str, int]] | None = None
     if topics is not None:
         wanted = {(topic.topic, index) for topic in topics for index in topic.partitions}
     directories = await broker.describe_log_dirs()
-    return {"error_code": ErrorCode.NONE, "results": [_row(directory, wanted) for directory in directories]}
+    return {
+        "error_code": ErrorCode.NONE,
+        "results": [_directory_row(directory, wanted) for directory in directories],
+    }
 
 
-def _row(directory: LogDir, wanted: set[tuple[str, int]] | None) -> dict[str, Any]:
+def _directory_row(directory: LogDir, wanted: set[tuple[str, int]] | None) -> dict[str, Any]:
     """Describe a directory. `wanted` selects replicas by topic name and partition index, and None selects all."""
     topics: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for replica in directory.replicas:
@@ -42,6 +49,7 @@ def _row(directory: LogDir, wanted: set[tuple[str, int]] | None) -> dict[str, An
                     "partition_index": replica.partition,
                     "partition_size": replica.size_bytes,
                     "offset_lag": replica.offset_lag,
+                    # In Kafka, a future replica is a copy that is moving to another directory of the same broker.
                     "is_future_key": False,
                 }
             )

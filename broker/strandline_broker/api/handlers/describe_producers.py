@@ -1,6 +1,13 @@
 """DescribeProducers (key 61), version 0 (KIP-664).
 
 Differences from Kafka: none known. Followers respond too, as `kafka-transactions find-hanging --broker-id` requires.
+
+Each replica remembers the idempotent and transactional producers that have written to it, with their last sequence number
+and the first offset of any open transaction. Administrators read this state to find a *hanging* transaction, one that is
+never completed and so blocks consumers with `read_committed`.
+
+A partition can have many producers, so `encode_limited_rows` limits the size of the response. That function works on a flat
+list. The handler therefore flattens the request into partitions, and groups their rows by topic again at the end.
 """
 
 from __future__ import annotations
@@ -32,7 +39,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         for index in topic.partition_indexes
     )
 
-    def by_topic(rows: list[EncodedRow]) -> Mapping[str, Any]:
+    def group_by_topic(rows: list[EncodedRow]) -> Mapping[str, Any]:
+        """Build the response from the encoded rows, which are in the same order as `requested`."""
         topics: dict[str, list[EncodedRow]] = {topic.name: [] for topic in request.body.topics}
         for partition, row in zip(requested, rows, strict=True):
             topics[partition.topic].append(row)
@@ -44,11 +52,12 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         requested,
         describe=lambda partition: _describe(broker, request, partition.topic, partition.partition_index),
         error_row=lambda partition, error: _row(partition.partition_index, [], error),
-        build_response=by_topic,
+        build_response=group_by_topic,
     )
 
 
 def _describe(broker: BrokerApi, request: Request, topic: str, index: int) -> dict[str, Any]:
+    """Return a partition's row, with the producers that this broker's replica knows, or with an error."""
     try:
         broker.access.check(request.connection, READ_TOPIC, topic)
         check_name(topic)

@@ -4,6 +4,16 @@ Differences from Kafka: if a partition's state cannot be read, its row has the e
 A row whose lag cannot be computed has the error and still has its start offset. The lag is never negative.
 
 Version notes: v1 lag (KIP-1226).
+
+A share group consumes a partition like a queue, so it can finish records out of order. Its *start offset* is the offset
+before which it has finished all records. Its *lag* is the number of offsets that it has yet to finish. With a start offset
+of 100, 5 later records finished and a high watermark of 120, the lag is 15.
+
+These numbers are spread over several brokers, so the handler fills in the response in three steps:
+
+1. It builds a row without offsets for each partition, and notes a `_Lookup` for each partition that exists.
+2. It reads the start offsets from the *share coordinators*, the brokers that store the state of share groups.
+3. It reads the high watermarks from the partitions' leaders, and computes the lags.
 """
 
 from __future__ import annotations
@@ -27,21 +37,23 @@ KEY = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
 
 MAX_PARTITIONS = 100_000
 """Most partitions in one response."""
-_CALLS_PER_ROUND = 200
-"""Most concurrent requests to share coordinators."""
+_LOOKUPS_PER_BATCH = 200
+"""How many start offsets are read concurrently. The next batch starts when the whole previous one has finished."""
 _FIRST_VERSION_WITH_LAG = 1
 
 
 class _Lookup(NamedTuple):
-    """A share partition, and its row in the response."""
+    """A partition whose start offset must be read for one group."""
 
     key: SharePartitionKey
+    """The group, the topic id and the partition index."""
     topic: str
     row: Row
+    """The partition's row, which is already part of the response and is updated in place."""
 
 
 class _Progress(NamedTuple):
-    """A share partition that has a start offset."""
+    """How far a group has come in a partition. Only a partition with a start offset has progress, and therefore a lag."""
 
     lookup: _Lookup
     finished_count: int
@@ -75,7 +87,7 @@ async def handle(broker: BrokerApi, request: Request) -> Body:
                 for name, indexes in wanted.items()
             ]
             groups.append({"group_id": group.group_id, "topics": topics, **error_fields(ErrorCode.NONE)})
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # yield to other connections between groups
     progress = await _fill_in_start_offsets(broker, lookups)
     if request.version >= _FIRST_VERSION_WITH_LAG:
         await _fill_in_lags(broker, progress)
@@ -92,7 +104,11 @@ async def _fill_in_lags(broker: BrokerApi, progress: Sequence[_Progress]) -> Non
 
 
 def _wanted_partitions(broker: BrokerApi, request: Request, group: Any) -> Mapping[str, Sequence[int]]:
-    """Return the requested partitions by topic name, or else all that the client may see. Raises KafkaError."""
+    """Return the partition indexes to describe for one group of the request, by topic name. Raises KafkaError.
+
+    If the request has a null list of topics, these are all partitions for which the group has state. Topics that the client
+    may not describe are then left out, because an error row would reveal their names.
+    """
     wanted: dict[str, list[int]] = {}
     if group.topics is not None:
         for topic in group.topics:
@@ -138,7 +154,10 @@ def _prepare_topic_row(
 
 
 async def _fill_in_start_offsets(broker: BrokerApi, lookups: Sequence[_Lookup]) -> list[_Progress]:
-    """Fill in the start offsets. Return the partitions that have one, each with its number of finished offsets."""
+    """Write the start offset or an error into the row of each lookup, and return the progress for `_fill_in_lags`.
+
+    If the group has no start offset in a partition yet, the row keeps `UNSET` and has no error.
+    """
     progress = []
 
     async def read(lookup: _Lookup) -> ErrorCode:
@@ -153,11 +172,12 @@ async def _fill_in_start_offsets(broker: BrokerApi, lookups: Sequence[_Lookup]) 
             progress.append(_Progress(lookup, finished_count))
         return ErrorCode.NONE
 
-    for start in range(0, len(lookups), _CALLS_PER_ROUND):
-        errors = await asyncio.gather(*map(read, lookups[start : start + _CALLS_PER_ROUND]))
+    for start in range(0, len(lookups), _LOOKUPS_PER_BATCH):
+        errors = await asyncio.gather(*map(read, lookups[start : start + _LOOKUPS_PER_BATCH]))
         if all(errors):
-            # Each further round would wait for the same unavailable coordinators.
-            for lookup in lookups[start + _CALLS_PER_ROUND :]:
+            # Every read of this batch has failed, so the coordinators are probably unavailable. Each further batch would
+            # wait for them again, so the remaining partitions get the same error at once.
+            for lookup in lookups[start + _LOOKUPS_PER_BATCH :]:
                 lookup.row.update(error_fields(errors[0]))
             break
     return progress
@@ -166,7 +186,10 @@ async def _fill_in_start_offsets(broker: BrokerApi, lookups: Sequence[_Lookup]) 
 async def _end_offsets(
     broker: BrokerApi, partitions: Collection[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[ErrorCode, int]]:
-    """Return an error code and the high watermark of each partition."""
+    """Return an error code and the high watermark of each partition, by topic name and index.
+
+    The partitions that this broker leads are read directly. The others are requested from their leaders, concurrently.
+    """
     ends = dict.fromkeys(partitions, (ErrorCode.LEADER_NOT_AVAILABLE, UNSET))
     by_leader: dict[int, dict[str, list[int]]] = {}
     for name, index in sorted(partitions):

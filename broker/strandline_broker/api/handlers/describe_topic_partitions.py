@@ -6,6 +6,15 @@ replicas.
 
 Responses are paginated, with topics in alphabetical order, at most `MAX_PARTITIONS` partitions, and a cursor for the next
 page.
+
+The *cursor* is the topic name and partition index at which a page starts. The client copies it from one response into its
+next request, so the broker keeps no state between pages. A page can end in the middle of a topic.
+
+The *eligible leader replicas* (ELR) of a partition have left the ISR but still have all committed records, so they can be
+elected without losing any.
+
+A partition is *lost* if its state has disappeared from the cluster store. It is listed without a leader, so that clients do
+not take it for deleted (`api.lost_partitions`).
 """
 
 from __future__ import annotations
@@ -30,7 +39,7 @@ MAX_PARTITIONS = 2_000
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Describe the named topics, or all."""
+    """Return one page of the named topics. A request without names selects all topics that the client may describe."""
     body = request.body
     cursor = body.cursor
     requested_names = {topic.name for topic in body.topics}
@@ -43,9 +52,13 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             return {
                 "topics": [_error_row(name, ErrorCode.INVALID_REQUEST) for name in sorted(requested_names)]
             }
-    reachable = {address.broker_id for address in live_brokers(broker.view, request.connection.listener.name)}
-    stale = broker.view.stale_brokers()
+    reachable_ids = {
+        address.broker_id for address in live_brokers(broker.view, request.connection.listener.name)
+    }
+    stale_ids = broker.view.stale_brokers()
+    # A page has at least one partition, because the cursor would otherwise never advance.
     remaining_partitions = max(min(MAX_PARTITIONS, body.response_partition_limit), 1)
+
     rows: list[dict[str, Any]] = []
     access, connection = broker.access, request.connection
     names = requested_names
@@ -73,20 +86,26 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 "name": name,
                 "topic_id": topic.topic_id,
                 "is_internal": topics.is_internal(name),
-                "partitions": list(_partition_rows(states, reachable, stale)),
+                "partitions": list(_partition_rows(states, reachable_ids, stale_ids)),
                 "topic_authorized_operations": access.operations(connection, ResourceType.TOPIC, name),
             }
         )
         if end < partition_count:
             return {"topics": rows, "next_cursor": {"topic_name": name, "partition_index": end}}
+        # `start` comes from the client's cursor, so it can lie beyond the end of the topic.
         remaining_partitions -= max(end - start, 0)
     return {"topics": rows, "next_cursor": None}
 
 
 def _partition_rows(
-    states: Iterator[tuple[int, PartitionState | None]], reachable: set[int], stale: frozenset[int]
+    states: Iterator[tuple[int, PartitionState | None]], reachable_ids: set[int], stale_ids: frozenset[int]
 ) -> Iterator[dict[str, Any]]:
-    """Yield the row of each partition. A partition has no state if its PartitionSet is lost."""
+    """Yield the row of each partition in `states`, which has pairs of an index and a state, or None if it is lost.
+
+    `reachable_ids` are the live brokers that have the client's listener. Any other leader is reported as no leader, because
+    the client has no address for it. `stale_ids` are the brokers that have stopped renewing their Lease in the cluster
+    store.
+    """
     for number, state in states:
         if state is None:
             yield _lost_partition_row(number)
@@ -94,13 +113,13 @@ def _partition_rows(
         yield {
             "error_code": ErrorCode.NONE,
             "partition_index": number,
-            "leader_id": state.leader if state.leader in reachable else NO_LEADER,
+            "leader_id": state.leader if state.leader in reachable_ids else NO_LEADER,
             "leader_epoch": state.leader_epoch,
             "replica_nodes": state.replicas,
             "isr_nodes": state.isr_ids,
             "eligible_leader_replicas": [ref.broker_id for ref in state.elr],
             "last_known_elr": [],
-            "offline_replicas": offline_replicas(state, reachable, stale),
+            "offline_replicas": offline_replicas(state, reachable_ids, stale_ids),
         }
 
 
@@ -119,6 +138,7 @@ def _lost_partition_row(number: int) -> dict[str, Any]:
 
 
 def _unknown_topic_error(broker: BrokerApi, name: str) -> ErrorCode:
+    """Return the error for a name that this broker does not serve. A lost topic is unavailable instead of unknown."""
     if broker.view.is_lost(name):
         return ErrorCode.LEADER_NOT_AVAILABLE
     if topics.is_valid(name):

@@ -2,6 +2,10 @@
 
 Differences from Kafka: partitions of deleted topics are omitted, except on the inter-broker listener, where topic names
 include the topic id (`TxnPartition`).
+
+The transaction coordinator reports, for each transactional id, the producer that uses it, the state of its transaction, and
+the partitions that the transaction includes. The handler checks the permissions, and removes the topics that the client may
+not describe. `encode_limited_rows` limits the size of the response.
 """
 
 from __future__ import annotations
@@ -33,13 +37,14 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
 
 
 def _describe(broker: BrokerApi, request: Request, transactional_id: str) -> Mapping[str, Any]:
+    """Return the row of one transactional id, which has an error if the client is denied or the id cannot be described."""
     access, connection = broker.access, request.connection
     try:
         access.check(connection, DESCRIBE_TRANSACTIONAL_ID, transactional_id)
         if not transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
         row = broker.transactions.shard(transactional_id).describe(
-            transactional_id, partial(_name_of, broker, request)
+            transactional_id, partial(_reported_topic_name, broker, request)
         )
     except KafkaError as error:
         return _error_row(transactional_id, error)
@@ -49,8 +54,13 @@ def _describe(broker: BrokerApi, request: Request, transactional_id: str) -> Map
     return {**row, "topics": visible_topics}
 
 
-def _name_of(broker: BrokerApi, request: Request, partition: TxnPartition) -> str | None:
-    """Return the topic name to report for a partition, or None to omit the partition."""
+def _reported_topic_name(broker: BrokerApi, request: Request, partition: TxnPartition) -> str | None:
+    """Return the topic name to report for a partition of a transaction, or None to omit the partition.
+
+    A topic can be deleted and created again while a transaction is open. Another broker gets the name with the topic id
+    appended, so it can tell the two topics apart. A client would mistake the deleted topic for the new one, so the deleted
+    topic is omitted.
+    """
     if request.connection.listener.internal:
         return partition.qualified_name
     return None if broker.view.is_deleted(partition.topic_id) else partition.topic

@@ -4,6 +4,10 @@ Differences from Kafka: users from a users file (`sasl_users_file`) are omitted,
 to the cluster.
 
 Version notes: v0 flexible.
+
+The response lists each user's SCRAM mechanisms and their iteration counts, but never a salt or a key. The handler reads the
+credentials from the cluster store for each request. They include both the users that Kafka clients have created and those
+that User resources declare.
 """
 
 from __future__ import annotations
@@ -35,12 +39,15 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if not error.denied:
             rejection = unreachable(error)
             return {"error_code": rejection.code, "error_message": rejection.message, "results": []}
-        data = {}  # brokers may read credentials only if a listener needs them
-    # Sorting by key makes a User resource override a user that a Kafka client created.
+        # Brokers get access to the credentials only if a listener needs them. A denial therefore means that this cluster
+        # stores no users, which is not an error.
+        data = {}
+    # A user can have two entries, under the keys "client.*" and "user.*". The second comes from a User resource and takes
+    # precedence. It sorts last, so it replaces the first in this dictionary.
     entries = {entry.name: entry for _, entry in sorted(entries_of(data).items())}
     requested = Counter(user.name for user in request.body.users or ())
     if not requested:
-        requested = Counter(entries.keys())
+        requested = Counter(entries.keys())  # a null or empty list selects all users
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,

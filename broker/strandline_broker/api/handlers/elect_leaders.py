@@ -5,6 +5,16 @@ it. If it does, the operator elects a leader on its own and the request waits fo
 ELIGIBLE_LEADERS_NOT_AVAILABLE. `Cluster.spec.kafkaAdmin: None` rejects the request with POLICY_VIOLATION.
 
 Version notes: v1 election type (KIP-460), v2 flexible.
+
+There are two types of election:
+
+- A *preferred* election gives the leadership back to a partition's first replica, which must be live and in sync. The
+  broker writes the new leader to the cluster store itself (`api.partition_changes`).
+- An *unclean* election gives a partition without a leader one that may lack acknowledged records. Only the operator does
+  that, so the broker writes nothing and merely waits.
+
+The store keeps a topic's partitions in PartitionSet objects, each of which holds one range of them, called a *slice*. The
+partitions are grouped by slice, so that each object is written only once.
 """
 
 from __future__ import annotations
@@ -28,7 +38,7 @@ from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState
 KEY = ApiKey.ELECT_LEADERS
 
 _MAX_WAIT_S = 5.0
-"""Longest wait for an unclean election."""
+"""The longest wait for the operator's unclean elections in one slice, even if the request's timeout is longer."""
 
 
 class ElectionType(IntEnum):
@@ -110,7 +120,7 @@ async def _elect(
             results[number] = KafkaError(
                 ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}"
             )
-        elif _is_settled(state, election_type):
+        elif _has_wanted_leader(state, election_type):
             results[number] = KafkaError(
                 ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."
             )
@@ -118,21 +128,21 @@ async def _elect(
             partition_set = topic.partition_set(number)
             assert partition_set is not None, "it has the partition"
             by_slice.setdefault(partition_set.slice_index, []).append(number)
-    for slice_index, unsettled_numbers in by_slice.items():
+    for slice_index, numbers_to_elect in by_slice.items():
         partition_set = topic.slices[slice_index]
         if election_type is ElectionType.PREFERRED:
             results |= await change_partitions(
                 broker,
                 partition_set,
-                dict.fromkeys(unsettled_numbers, _preferred_election(broker)),
-                guarded=False,
+                dict.fromkeys(numbers_to_elect, _preferred_election(broker)),
+                guarded=False,  # `_request_error` has checked the policy, which for elections is the same for all topics
             )
         else:
-            results |= await _wait_for_unclean(broker, topic, partition_set, unsettled_numbers, timeout_s)
+            results |= await _wait_for_unclean(broker, topic, partition_set, numbers_to_elect, timeout_s)
     return results
 
 
-def _is_settled(state: PartitionState, election_type: ElectionType) -> bool:
+def _has_wanted_leader(state: PartitionState, election_type: ElectionType) -> bool:
     """Return whether the partition already has the leader that this type of election aims for."""
     if election_type is ElectionType.PREFERRED:
         return state.leader == state.replicas[0]
@@ -141,24 +151,28 @@ def _is_settled(state: PartitionState, election_type: ElectionType) -> bool:
 
 def _preferred_election(broker: BrokerApi) -> DecidePartition:
     """Return the callback that makes a partition's first replica its leader."""
-    live = {broker_id: lease.identity for broker_id, lease in broker.view.leases.items() if is_live(lease)}
+    live_brokers = {
+        broker_id: lease.identity for broker_id, lease in broker.view.leases.items() if is_live(lease)
+    }
 
     def decide(partition_set: PartitionSet, number: int) -> PartitionState:
         state = partition_set.partition(number)
         preferred = state.replicas[0]
         if state.leader == preferred:
             return state
+        # The ISR records the generation of each replica's log. A broker whose log has another generation may have lost
+        # acknowledged records since, so its id in the ISR is not enough.
         may_lead = any(
-            ref.broker_id == preferred and transitions.RULES.generation_matches(ref, live)
+            ref.broker_id == preferred and transitions.RULES.generation_matches(ref, live_brokers)
             for ref in state.isr
         )
-        if not may_lead or live[preferred].draining:
+        if not may_lead or live_brokers[preferred].draining:
             raise KafkaError(
                 ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
                 f"Broker {preferred} is offline, shutting down or not in sync.",
             )
         election = transitions.elect(
-            state, live=live, min_isr=partition_set.min_insync_replicas, prefer_first=True
+            state, live=live_brokers, min_isr=partition_set.min_insync_replicas, prefer_first=True
         )
         assert election.state.leader == preferred, "it is the first of the candidates"
         return election.state
@@ -169,7 +183,11 @@ def _preferred_election(broker: BrokerApi) -> DecidePartition:
 async def _wait_for_unclean(
     broker: BrokerApi, topic: TopicView, partition_set: PartitionSet, numbers: list[int], timeout_s: float
 ) -> dict[int, KafkaError | None]:
-    """Wait for the operator to elect unclean leaders, if the topic allows that."""
+    """Wait for the operator to elect unclean leaders, and return the error of each partition, or None if it has a leader.
+
+    If the topic forbids unclean elections, the operator will not act. The function then returns at once, with a message
+    that tells the administrator what to do.
+    """
 
     def has_leader(number: int) -> bool:
         state = broker.view.partition(topic.topic_name, number)
