@@ -1,4 +1,4 @@
-"""Kafka's ACL model. Pure.
+"""Kafka's access control lists (ACLs): their types, their validation and their stored form. This module does no I/O.
 
 A rule (an ACL) allows or denies one operation on the resources that match one pattern, for one principal and one host:
 
@@ -191,6 +191,7 @@ class AclRule(NamedTuple):
         return f"{self.permission.text} {self.operation.text} on {pattern} to {self.principal!r} from {self.host}"
 
 
+# A filter uses the enums' wire values, and these two additional ones, which are not valid in a rule.
 ANY: Final = 1
 """Matches every value in a filter."""
 MATCH: Final = 2
@@ -198,7 +199,12 @@ MATCH: Final = 2
 
 
 class AclFilter(NamedTuple):
-    """Selects ACLs. Numeric fields hold an enum value or `ANY`. None in a text field matches everything."""
+    """Selects ACLs. Numeric fields hold an enum value or `ANY`. None in a text field matches everything.
+
+    DescribeAcls and DeleteAcls requests carry filters. A filter normally compares names exactly. With the pattern type
+    `MATCH`, it selects every rule that applies to the name: a filter for `orders` then also selects the rule for `*`
+    and a prefixed rule for `ord`.
+    """
 
     resource_type: int = ANY
     resource_name: str | None = None
@@ -257,9 +263,10 @@ def check_rule(rule: AclRule) -> AclRule:
 
 
 def placeholder(rule: AclRule) -> AclRule:
-    """Return a rule for the same resources that allows and denies nothing.
+    """Return a rule for the same resources that allows and denies nothing, because its principal never authenticates.
 
-    Under `allow_if_no_rule`, resources are open to all clients once no rule names them. A placeholder prevents that.
+    With the setting `allow_if_no_rule`, a resource that no rule names is open to all clients. Dropping the last rule of
+    a resource would therefore open it. A placeholder in that rule's place keeps the resource closed.
     """
     return rule._replace(
         principal=NO_PRINCIPAL, operation=Operation.ALL, permission=Permission.DENY, host=WILDCARD
@@ -267,9 +274,13 @@ def placeholder(rule: AclRule) -> AclRule:
 
 
 def read_fail_closed(obj: object) -> list[AclRule]:
-    """Read a stored rule. If the rule is malformed, return rules that deny at least what it could have denied.
+    """Parse a stored rule in such a way that a malformed rule never grants access.
 
-    Each unreadable field takes its widest value. A malformed Allow rule becomes a placeholder.
+    A valid rule is returned as the only item. Skipping a malformed rule would be unsafe, because it may have been a
+    Deny rule. It is replaced by Deny rules in which each unreadable field has its widest value. For example, an
+    unreadable principal becomes `User:*`, and an unreadable resource type gives one rule for each type.
+
+    A malformed rule that is certainly an Allow rule has denied nothing, so it becomes a `placeholder`.
     """
     fields: Mapping[str, Any] = obj if isinstance(obj, Mapping) else {}
     kind = _field(ResourceType.parse, fields.get("resourceType"))
@@ -312,6 +323,7 @@ def _field(parse: Callable[[str], _Field], value: object) -> _Field | None:
 
 
 def _checked_host(host: str) -> str:
+    """Return a host unchanged. Raises ValueError unless it is an IP address or `*`."""
     if host != WILDCARD:
         ip_address(host)
     return host
@@ -320,6 +332,7 @@ def _checked_host(host: str) -> str:
 def normal_host(host: str) -> str:
     """Normalize an address for comparison with rules. For example, `::ffff:10.0.0.1` becomes `10.0.0.1`."""
     try:
+        # An IPv6 address may end with a zone, as in `fe80::1%eth0`, which is ignored.
         address = ip_address(host.partition("%")[0])
     except ValueError:
         return host

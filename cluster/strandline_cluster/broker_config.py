@@ -1,4 +1,4 @@
-"""Dynamic broker configs, which the Kafka admin API can change while brokers run. Pure.
+"""Dynamic broker configs, which the Kafka admin API can change while brokers run. This module does no I/O.
 
 They are stored in `ClusterState.brokerConfigs`, by broker id or under `ALL_BROKERS` as the cluster-wide default. A
 per-broker value overrides the cluster-wide default, which overrides the broker's static config. There are three kinds:
@@ -107,7 +107,7 @@ THROTTLES: Mapping[str, ConfigKey] = {
         ),
     )
 }
-"""Replication throttles. As in Kafka, they are described only if they are set."""
+"""Replication throttles. As in Kafka, DescribeConfigs lists a throttle only if it is set."""
 
 
 DYNAMIC_CONFIGS: Mapping[str, ConfigKey] = {
@@ -138,7 +138,11 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
 
 
 def check_minimums(configs: Mapping[str, str]) -> None:
-    """Raise InvalidTopicConfig for an otherwise valid value that would lock other clients out."""
+    """Raise InvalidTopicConfig if a value is below its entry in `CLIENT_MINIMUMS`.
+
+    Such a value is valid in a broker's static configuration, but an admin client could lock other clients out with it.
+    The values must have passed `validate`.
+    """
     for name, minimum in CLIENT_MINIMUMS.items():
         if name in configs and int(configs[name]) < minimum:
             raise DYNAMIC_CONFIGS[name].invalid_value(
@@ -148,6 +152,7 @@ def check_minimums(configs: Mapping[str, str]) -> None:
 
 
 def _normalise(name: str, text: str) -> str:
+    """Return the canonical text of a dynamic config's value. Raises InvalidTopicConfig."""
     definition = DYNAMIC_CONFIGS[name]
     try:
         return definition.normalise(text)
@@ -178,7 +183,11 @@ def topic_defaults(state: ClusterState | None) -> dict[str, str]:
 
 
 def for_broker(state: ClusterState | None, broker_id: int) -> dict[str, str]:
-    """Return the runtime settings and supported throttles that are set for a broker. Invalid values are skipped."""
+    """Return the runtime settings and supported throttles that are set for a broker. Invalid values are skipped.
+
+    A value for this broker overrides the cluster-wide one. A setting that has neither is absent from the result, so the
+    broker's static configuration applies.
+    """
     if state is None:
         return {}
     given = {**state.broker_configs.get(ALL_BROKERS, {}), **state.broker_configs.get(str(broker_id), {})}

@@ -1,11 +1,17 @@
-"""Groups of brokers, which limit how many brokers of a large cluster share a slice (design section 4.2). Pure.
+"""Groups of brokers, which keep a broker's failure cheap in a large cluster. This module does no I/O.
 
-A broker's failure costs one write for every slice that lists it, and every broker receives that write. A slice is
-therefore placed within one group of `GROUP_SIZE` brokers, which also limits the peers that a broker replicates with.
+A *slice* is one stored object with the state of up to `SLICE_SIZE` consecutive partitions of a topic. When a broker
+fails, every slice with a replica on that broker must be written, and every broker receives each of those writes. If
+each slice were spread over the whole cluster, one failure would rewrite nearly all slices. The replicas of a slice are
+therefore placed within one *group* of `GROUP_SIZE` brokers. That also limits the peers that a broker replicates with.
 
-The brokers form a ring in which racks alternate, and the nodes of each rack alternate. A group is any run of consecutive
-brokers in the ring. Groups overlap, so load evens out for any number of brokers and racks, and a broker that joins or
-leaves changes only the groups near it. Nothing is stored, and no rule depends on a slice staying in its group.
+The brokers form a ring in which racks alternate, and the nodes of each rack alternate. A group is any run of
+consecutive brokers in the ring. With a ring A B C D and a group size of 3, the groups would be ABC, BCD, CDA and DAB.
+Groups overlap, so load evens out for any number of brokers and racks, and a broker that joins or leaves changes only
+the groups near it.
+
+Groups are only a preference for placement. They are not stored, and no rule depends on a slice staying in its group.
+See also design section 4.2.
 """
 
 from __future__ import annotations
@@ -30,7 +36,11 @@ def uses_groups(broker_count: int) -> bool:
 def choose_group(
     brokers: Sequence[BrokerIdentity], replicas: Mapping[int, int], near: Collection[int] = ()
 ) -> list[int]:
-    """Return the group that has the most brokers of `near`, and among those the one with the fewest `replicas`."""
+    """Return the sorted ids of the brokers on which to place a slice.
+
+    The group that contains the most brokers of `near` wins. Among equals, the least loaded group wins. `replicas` has
+    the number of replicas on each broker.
+    """
     ring = _ring(tuple(brokers))
     # Repeat the start of the ring, so that the groups that wrap around are also consecutive.
     unrolled = [*ring, *ring[: GROUP_SIZE - 1]]
@@ -41,10 +51,11 @@ def choose_group(
 
 
 class SliceShares:
-    """Counts each broker's replicas of each slice while a plan moves them.
+    """Counts each broker's replicas of each slice, so that a rebalance keeps the slice on few brokers.
 
-    A *share* is what each member of a group has of a slice. A plan that fills one broker's share before it uses another
-    broker replaces a member of the group, instead of spreading the slice over the cluster.
+    A *share* is the number of a slice's replicas divided by `GROUP_SIZE`. For example, a slice with 96 replicas has
+    shares of 8. When a broker leaves, the plan should move its 8 replicas to one other broker, which takes its place in
+    the group. Moving them to 8 different brokers would spread the slice over the cluster.
     """
 
     def __init__(self) -> None:
@@ -65,7 +76,12 @@ class SliceShares:
         return 0 < self._replicas[key][broker_id] * GROUP_SIZE < self._totals[key]
 
     def rank(self, topic: str, partition: int, brokers: Sequence[int], *, strict: bool) -> list[int]:
-        """Return the brokers that are short of a share, then those outside the slice, then, unless `strict`, the rest."""
+        """Order the candidate brokers for a replica of this partition, the best first.
+
+        1. Brokers that have some replicas of the slice, but less than a share.
+        2. Brokers that have no replica of the slice.
+        3. Brokers that already have a full share. With `strict`, these are left out.
+        """
         replicas_by_broker = self._replicas[topic, partition // SLICE_SIZE]
         short = [broker_id for broker_id in brokers if self.is_short(topic, partition, broker_id)]
         others = [broker_id for broker_id in brokers if broker_id not in short]

@@ -1,5 +1,16 @@
 """Decides what manifests change in the store of `strandline dev`, and which data or protection each change removes.
 
+On Kubernetes, the API server merges a manifest into the stored object. A local cluster has no API server, so
+`ApplyPlanner` does that work, in three steps:
+
+1. `ApplyPlanner.read` takes a snapshot of the cluster's objects, which the code calls the *world*.
+2. `ApplyPlanner.plan` compares one manifest with the stored object. The result is a patch, with a warning for each
+   *loss*: a change that deletes records or weakens their protection, such as a shorter retention.
+3. `ApplyPlanner.write` stores the patch. A command can show the warnings and ask for confirmation before this step.
+
+In this module, `old` is the stored object and `wanted` is the manifest, adapted to the local store. `existing` is the
+topic that brokers already store, which may exist without a Topic object.
+
 The embedded store holds one Cluster. A Cluster manifest configures that one regardless of its name, and every other
 object belongs to it regardless of its clusterRef, so manifests written for Kubernetes work unchanged. On Kubernetes, a
 manifest under another name would create another cluster. The Cluster therefore records the name of the manifest that last
@@ -62,12 +73,13 @@ from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, W
 _SET_BY_COMMANDS = frozenset(
     ("replicas", "kafkaAdmin", "deletionPolicy", "tiering", "flush", "config", "cordonedBrokers", "drainedBrokers")
 )  # fmt: skip
-# The part of kubectl's last-applied annotation that shows that a manifest has the clients' label.
+# The *client label* marks a Topic that Kafka clients manage. This is the smallest value of kubectl's last-applied
+# annotation which shows that a manifest, and not a client's request, has set that label.
 _LABELLED_MANIFEST = json.dumps(
     {"metadata": {"labels": {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}}, "spec": {}}
 )
 # The errors of a write whose object has changed since it was planned.
-_CHANGED = (AlreadyExists, Conflict, NotFound)
+_STALE_PLAN_ERRORS = (AlreadyExists, Conflict, NotFound)
 
 
 def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
@@ -88,7 +100,11 @@ def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
 
 
 class ApplyPlanner:
-    """Plans and writes the changes of one set of manifests."""
+    """Plans and writes the changes of one set of manifests.
+
+    The planner sees the whole set, because manifests affect each other. For example, a Topic with three replicas
+    deserves no warning if a Cluster manifest in the same set adds the third broker.
+    """
 
     def __init__(
         self, store: SqliteStore, world: World, documents: Sequence[Document], *, force: bool
@@ -140,7 +156,11 @@ class ApplyPlanner:
                 change = _change(old, wanted)
         except ManifestError as error:
             raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
-        warnings = (*change.warnings, *self._surprises(change), *self._name_warnings(document, change))
+        warnings = (
+            *change.warnings,
+            *self._unexpected_effect_warnings(change),
+            *self._name_warnings(document, change),
+        )
         return replace(change, warnings=warnings)
 
     def _name_warnings(self, document: Document, change: ObjectChange) -> Iterator[str]:
@@ -152,26 +172,31 @@ class ApplyPlanner:
                 yield f"a data directory has one Cluster, which this manifest configures; commands call it {local_name}"
             return
         referenced = document.object["spec"]["clusterRef"]["name"]
-        if self._declared_names and referenced not in (local_name, *self._declared_names):
+        if self._cluster_manifest_names and referenced not in (local_name, *self._cluster_manifest_names):
             yield (
                 f"spec.clusterRef.name is {referenced}, but the Cluster's manifest has the name "
-                f"{self._declared_names[-1]}; this works here, but on Kubernetes the Cluster would not be found"
+                f"{self._cluster_manifest_names[-1]}; this works here, but on Kubernetes the Cluster would not be found"
             )
 
     @cached_property
-    def _declared_names(self) -> list[str]:
-        """The names in these Cluster manifests, or else the name in the last one that was applied."""
-        if self._clusters:
+    def _cluster_manifest_names(self) -> list[str]:
+        """The Cluster names that a `clusterRef` could refer to on Kubernetes.
+
+        These are the names of the Cluster manifests in this set. If the set has none, the result is the name of the
+        last Cluster manifest that was applied, or is empty.
+        """
+        if self._cluster_manifests:
             return [
                 _annotations(cluster).get(ANNOTATION_MANIFEST_NAME, cluster["metadata"]["name"])
-                for cluster in self._clusters
+                for cluster in self._cluster_manifests
             ]
         annotations = self._world.cluster.meta.annotations if self._world.cluster is not None else {}
         return [annotations[ANNOTATION_MANIFEST_NAME]] if ANNOTATION_MANIFEST_NAME in annotations else []
 
-    def _surprises(self, change: ObjectChange) -> Iterator[str]:
+    def _unexpected_effect_warnings(self, change: ObjectChange) -> Iterator[str]:
         """Yield a warning for each valid value that will not have the effect that its author probably expects."""
         before, after = config_of(change.old), config_of(change.new)
+        # Only new and changed settings are checked, so applying the same manifest again does not repeat a warning.
         yield from ambiguous_settings(dict(sorted(after.items() - before.items())))
         if change.new["kind"] == USER and "password" in change.new["spec"].get("authentication", {}):
             yield "a local cluster has no Secrets, so it ignores authentication.password and generates a password"
@@ -214,6 +239,7 @@ class ApplyPlanner:
 
     @cached_property
     def _future_tenants(self) -> tenancy.Tenants:
+        """The tenants that the Cluster will have after these manifests are applied."""
         recorded = tenancy.recorded_tenants(self._world.state)
         return tenancy.resolve(
             self._future_cluster, recorded, self._world.namespaces, tuple, FORMAT_VERSION
@@ -289,12 +315,12 @@ class ApplyPlanner:
             return change
 
         try:
-            return await retry_on_conflict(attempt, changed=_CHANGED)
-        except _CHANGED:
+            return await retry_on_conflict(attempt, changed=_STALE_PLAN_ERRORS)
+        except _STALE_PLAN_ERRORS:
             raise _rejection(document, "is being modified concurrently; try again") from None
 
     async def _write_once(self, change: ObjectChange) -> None:
-        """Create or patch the object. Raises one of `_CHANGED` if the object is no longer as it was planned."""
+        """Create or patch the object. Raises one of `_STALE_PLAN_ERRORS` if the object is no longer as it was planned."""
         kind, old = change.new["kind"], change.old
         store = self._store.in_namespace(change.namespace) if change.namespace else self._store
         if old is None:
@@ -309,10 +335,14 @@ class ApplyPlanner:
             await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
 
     def _namespace_of(self, document: Document) -> str:
-        """Return the namespace of a tenant's object, or an empty string. Raises ManifestError."""
+        """Return the namespace in whose store a tenant's object belongs. Raises ManifestError.
+
+        An empty string means that the object belongs in the Cluster's own store.
+        """
         kind, metadata = document.key.kind, document.object["metadata"]
         namespace = metadata.get("namespace") or DEFAULT_NAMESPACE
         if kind == CLUSTER or not self._has_separate_store(namespace):
+            # The object loses its namespace here, so two objects of the same name would overwrite each other.
             if self._name_counts[kind, metadata["name"]] > 1 and document.key.namespace:
                 raise _rejection(
                     document, "is declared in another namespace too, and the Cluster has no tenants"
@@ -340,15 +370,19 @@ class ApplyPlanner:
         return is_namespace_name(namespace) and self._store.has_namespace(namespace)
 
     @cached_property
-    def _clusters(self) -> list[Object]:
+    def _cluster_manifests(self) -> list[Object]:
         """The Cluster manifests among the documents."""
         return [document.object for document in self._documents if document.key.kind == CLUSTER]
 
     @cached_property
     def _own_namespaces(self) -> set[str]:
+        """The namespaces that mean "next to the Cluster": the default one, and those of the Cluster manifests."""
         return {
             DEFAULT_NAMESPACE,
-            *(cluster["metadata"].get("namespace") or DEFAULT_NAMESPACE for cluster in self._clusters),
+            *(
+                cluster["metadata"].get("namespace") or DEFAULT_NAMESPACE
+                for cluster in self._cluster_manifests
+            ),
         }
 
     @cached_property
@@ -357,7 +391,7 @@ class ApplyPlanner:
         stored = self._world.cluster
         if stored is not None and stored.spec.get("tenants"):
             return True
-        return any(cluster["spec"].get("tenants") for cluster in self._clusters)
+        return any(cluster["spec"].get("tenants") for cluster in self._cluster_manifests)
 
     @cached_property
     def _name_counts(self) -> Counter[tuple[str, str]]:
@@ -376,7 +410,13 @@ class ApplyPlanner:
         return scale_down_problem(self._world, Cluster.from_object(change.new), pending)
 
     def _plan_cluster(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
-        # An export of the Cluster has the name of the store, and the manifest's name in the annotation.
+        """Plan a Cluster manifest. This modifies `wanted`.
+
+        Raises ManifestError if the manifest causes losses and seems to be meant for another cluster, because it has
+        another name than the previous manifest.
+        """
+        # An exported Cluster is named after the local store. Its annotation still has the name of the original
+        # manifest, so the annotation takes precedence.
         name = _annotations(wanted).get(ANNOTATION_MANIFEST_NAME, document.key.name)
         _annotate(wanted, ANNOTATION_MANIFEST_NAME, name)
         if old is None:
@@ -395,6 +435,7 @@ class ApplyPlanner:
         change = _change(old, wanted)
         before, after = Cluster.from_object(old), Cluster.from_object(change.new)
         losses = list(cluster_losses(before, after))
+        # Unlike the losses, the notes never cause a rejection.
         warning = scale_down_warning(self._world, after)
         if warning:
             notes.append(warning)
@@ -408,22 +449,28 @@ class ApplyPlanner:
             losses += (f"the default of {loss}" for loss in config_losses(old_defaults, new_defaults))
         if before.spec.get("tenants") != after.spec.get("tenants"):
             losses += self._tenant_losses()
-        owner = self._manifest_name(old, wanted)
-        has_other_name = owner is not None and owner != name
+        expected_name = self._expected_manifest_name(old, wanted)
+        has_other_name = expected_name is not None and expected_name != name
         if losses and has_other_name and not self._force:
             raise _rejection(
                 document,
-                f"would replace the running Cluster {owner}: {'; '.join(losses)}. To change that Cluster, set "
-                f"metadata.name to {owner} or use strandline apply --force; for a second cluster, use another --data-dir",
+                f"would replace the running Cluster {expected_name}: {'; '.join(losses)}. To change that Cluster, set "
+                f"metadata.name to {expected_name} or use strandline apply --force; for a second cluster, use another "
+                "--data-dir",
             )
         return replace(change, warnings=(*losses, *notes))
 
     @cached_property
     def _has_topics(self) -> bool:
+        """Whether the cluster stores any topic besides the internal ones."""
         return any(sets.topic_name not in INTERNAL_TOPICS for sets in self._world.sets)
 
-    def _manifest_name(self, old: Object, wanted: Object) -> str | None:
-        """Return the name under which manifests configure the Cluster; None if any name may."""
+    def _expected_manifest_name(self, old: Object, wanted: Object) -> str | None:
+        """Return the name that a manifest must have in order to cause losses, or None if any name is accepted.
+
+        Normally, this is the name of the previous manifest. If none is recorded, any name is accepted from the file
+        that configured the Cluster before, and for a Cluster that has neither topics nor fields from a manifest.
+        """
         recorded = _annotations(old)
         if ANNOTATION_MANIFEST_NAME in recorded:
             return recorded[ANNOTATION_MANIFEST_NAME]
@@ -434,6 +481,11 @@ class ApplyPlanner:
         return None if same_file or is_new else self._world.cluster_name
 
     def _plan_topic(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
+        """Plan a Topic manifest. This may modify `wanted`.
+
+        A new Topic object whose topic already exists *adopts* that topic. The plan then includes the patch of
+        `adoption_patch`, which carries the topic's current values over to the object.
+        """
         topic = Topic.from_object(wanted)
         existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
         if topic.is_foreign and old is None:
@@ -462,10 +514,14 @@ class ApplyPlanner:
         return replace(change, warnings=tuple(self._topic_losses(existing, Topic.from_object(change.new))))
 
     def _may_be_replaced(self, existing: TopicSets, topic: Topic) -> bool:
-        """Return whether an undelete may replace a served topic. Its settings must not reach the undeleted records."""
+        """Return whether the Topic requests an undelete while another topic of that name is being served.
+
+        The Topic must not adopt the served topic's settings then, because they would apply to the undeleted records.
+        """
         return not existing.deleting and undelete_target(self._world, topic) is not None
 
     def _topic_losses(self, existing: TopicSets, topic: Topic) -> Iterator[str]:
+        """Yield the warnings about replicas and retention that result from applying `topic` to an existing topic."""
         replicas = current_replicas(existing)
         if topic.declares_replicas and topic.replicas < replicas:
             yield f"spec.replicas falls from {replicas} to {topic.replicas}, so fewer brokers hold each record"
@@ -484,7 +540,11 @@ def _keep_dev_defaults(wanted: Object, defaults: Mapping[str, str]) -> None:
 
 
 def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:
-    """Copy into a Topic's manifest the values that no manifest has declared, as `kubectl apply` preserves them."""
+    """Copy into a Topic's manifest the values that no manifest has declared, as `kubectl apply` preserves them.
+
+    For example, a Kafka client creates a topic with 12 partitions and its own `retention.ms`. A later manifest that
+    mentions neither keeps both. `given` has the fields that the manifest's author wrote, as opposed to defaults.
+    """
     spec, topic = wanted["spec"], Topic.from_object(old)
     for field in ("partitions", "replicas"):
         if field in old["spec"] and field not in given:
@@ -507,6 +567,7 @@ def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None
 
 
 def _change(old: Object | None, wanted: Object) -> ObjectChange:
+    """Return the change from `old` to `wanted`. Raises ManifestError if the stored object may not change in that way."""
     if old is None:
         return ObjectChange(None, wanted)
     operations = _difference(old, validate(wanted, old))
@@ -516,8 +577,9 @@ def _change(old: Object | None, wanted: Object) -> ObjectChange:
 def _difference(old: Object, wanted: Object) -> list[Operation]:
     """Return a patch that replaces the spec and adds the declared labels and annotations.
 
-    Others are preserved, except the annotation that pauses the object, because only a manifest can have set it, and the
-    label that leaves a topic to Kafka clients.
+    Labels and annotations that the manifest omits are preserved, with two exceptions. The annotation that pauses the
+    object is removed, because only a manifest can have set it. The client label is removed, because the manifest now
+    manages the topic.
     """
     operations: list[Operation] = []
     if old["spec"] != wanted["spec"]:

@@ -1,4 +1,8 @@
-"""Plans and writes a set of manifests, for `strandline apply` and `strandline dev --manifests`."""
+"""Plans and writes a set of manifests, for `strandline apply` and `strandline dev --manifests`.
+
+A command first plans all manifests with `plan_checked` or `plan_each`, which write nothing. It can then show the
+changes and the rejections, and pass the changes to `write_each`. The rules for a single manifest are in `apply_plan`.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from strandline_cluster.validation.manifests import Document, FolderContent
 from strandline_cluster.validation.schema import ManifestError, Problem
 
 Planned = tuple[Document, ObjectChange]
+"""A manifest, and the change that it would make."""
 # Number of manifests that are written concurrently.
 _WRITE_CONCURRENCY = 64
 
@@ -53,7 +58,11 @@ async def plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tup
 async def write_each(
     planner: ApplyPlanner, planned: Sequence[Planned]
 ) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
-    """Yield the result of each change, in order. Changes are written concurrently, so that they share an fsync."""
+    """Write the planned changes, and yield each manifest with its result, in the order of `planned`.
+
+    The result is the change that was written, or the error that prevented it. An error does not stop the other changes.
+    Changes are written concurrently, so that they share an fsync.
+    """
 
     async def write(document: Document, change: ObjectChange) -> ObjectChange | ManifestError | StoreError:
         try:

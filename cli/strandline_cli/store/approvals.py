@@ -1,5 +1,8 @@
 """Lets a shorter retention that the user has confirmed skip the Cluster's `retentionGracePeriod`.
 
+With a grace period, the controller delays a change that would delete records, so that a mistake can still be undone. A
+user who has seen the warning and confirmed it need not wait. The command then *approves* the change.
+
 An approval is an annotation that names the new values (see `strandline_cluster.retention_grace`). A Topic in the manifests
 gets its own. The Cluster gets one for the other topics, which a change of its defaults or its tenants' limits affects.
 """
@@ -19,6 +22,7 @@ from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Operation, retry_on_conflict
 from strandline_cluster.validation.quantity import parse_duration_ms
 
+# The grace period of a Cluster that does not set one.
 _NO_PERIOD = "0s"
 
 
@@ -32,7 +36,13 @@ class Approval(NamedTuple):
 def plan_approvals(
     changes: Sequence[ObjectChange], effects: Sequence[TopicChange], period_ms: int
 ) -> list[Approval]:
-    """Return the approvals that make the effects of these changes apply at once. `period_ms` is the period in effect."""
+    """Return the approvals that make these changes take effect at once.
+
+    `effects` are the settings of the existing topics before and after the changes. Only effects that delete records
+    need an approval. `period_ms` is the grace period in effect; shortening that period needs an approval too.
+    """
+    # The new settings of each topic that loses records. The loop removes the topics whose own Topic gets an approval,
+    # and the Cluster's approval covers the rest.
     unapproved = {effect.topic: effect.after for effect in effects if deletions_of(effect)}
     approvals = []
     for change in changes:
@@ -65,6 +75,7 @@ async def write_approval(store: SqliteStore, approval: Approval) -> None:
         metadata = (await namespaced.get(kind, name))["metadata"]
         annotations = {**(metadata.get("annotations") or {}), ANNOTATION_APPROVE_RETENTION: approval.value}
         operation: Operation = {"op": "add", "path": pointer("metadata", "annotations"), "value": annotations}
+        # The patch replaces all annotations, so it must fail if the object has changed since it was read.
         tests = [("/metadata/resourceVersion", metadata["resourceVersion"])]
         await namespaced.patch_if(kind, name, uid=metadata["uid"], tests=tests, operations=[operation])
 

@@ -1,4 +1,9 @@
-"""Finds the deleted topics of `strandline dev` that can still be undeleted. Kafka's protocol does not show them."""
+"""Finds the deleted topics of `strandline dev` that can still be undeleted.
+
+A deleted topic keeps its records for a grace period, after which they are *purged*. Kafka's protocol does not show such
+a topic, so this module reads the cluster's store. Commands use the result to tell the user how to get a topic back, and
+to warn that a new topic of the same name would prevent that.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,9 @@ class DeletedTopic:
 
     name: str
     purge_at_ms: int
+    """The wall-clock time until which the records are kept."""
     data_dir: Path
+    """The cluster's data directory, which the suggested command must name."""
 
     @property
     def advice(self) -> str:
@@ -40,7 +47,7 @@ def undelete_command(name: str, data_dir: Path) -> str:
 
 
 def find_deleted(data_dir: Path) -> dict[str, DeletedTopic]:
-    """Return the deleted topics by name."""
+    """Return, by name, the deleted topics whose records are not purged and whose name is still free."""
     world = read_local_world(data_dir)
     deleted = {}
     for name in sorted({sets.topic_name for sets in world.sets if sets.deleting}):

@@ -1,7 +1,10 @@
 """Finds the incidents in a status that wait for a user's decision, for `strandline recover`.
 
-The user resolves an incident by setting an annotation of the Cluster. The status has no field for that annotation. Its
-messages contain the text `ANNOTATION=NAME`, which this module extracts.
+An *incident* is a recovery that the cluster cannot finish by itself. The user must either accept the remaining
+differences, or choose the broker whose history the recovery follows.
+
+The user decides by setting an annotation of the Cluster. The status has no field that says which annotation is
+expected, but its messages contain the text `ANNOTATION=NAME`, which this module extracts.
 """
 
 from __future__ import annotations
@@ -12,7 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from strandline_cluster.model import ANNOTATION_ACCEPT, ANNOTATION_RECOVER_FROM
 
-_ACTION: Final = re.compile(
+# Matches `ANNOTATION=NAME`. The name must end with a word character, so that it excludes a sentence's period.
+_SUGGESTED_ANNOTATION: Final = re.compile(
     rf"({re.escape(ANNOTATION_ACCEPT)}|{re.escape(ANNOTATION_RECOVER_FROM)})=([\w.:-]*\w)"
 )
 
@@ -28,11 +32,12 @@ def incidents_of(*statuses: Mapping[str, Any]) -> dict[Incident, str]:
     """Return the open incidents in statuses, each with the message that describes it."""
     messages = {}
     for status in statuses:
-        # A problem's own condition follows the summary conditions, so its message replaces theirs.
+        # Several entries may mention one incident, and the last one wins. Summary conditions such as Ready come first,
+        # so the more specific message of the problem itself replaces theirs.
         entries = [*(status.get("conditions") or ()), *(status.get("problems") or ())]
         for entry in entries:
             text = f"{entry.get('reason')}: {entry.get('message', '')} {entry.get('nextStep', '')}".rstrip()
-            for annotation, name in _ACTION.findall(text):
+            for annotation, name in _SUGGESTED_ANNOTATION.findall(text):
                 messages[Incident(annotation, name.lower())] = text
     return messages
 

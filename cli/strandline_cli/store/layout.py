@@ -1,14 +1,19 @@
 """The data directory of `strandline dev`: its layout and lock, and the allocation of ports.
 
-DIR/lock                locked while a supervisor runs; contains its pid
-DIR/cluster.db          the cluster store
-DIR/inter-broker.token  the secret with which brokers authenticate each other
-DIR/space-reserve       reserved space, freed when a start or a command finds the disk full
-DIR/bucket.json         which bucket the cluster uses
-DIR/settings.json       which protective broker settings the last start had
-DIR/console.url         the console's URL with its token, while a supervisor runs; readable only by its owner
-DIR/bucket/             the default bucket for sealed segments
-DIR/broker-<i>/         data/, pid (while the process runs), broker.log; kept after the broker is removed
+The *supervisor* is the `strandline dev` process, which starts and watches the broker processes. It locks the directory,
+so that only one cluster runs from it. Other commands open the store in the same directory without taking that lock.
+
+    DIR/lock                  locked while a supervisor runs; contains its pid
+    DIR/cluster.db            the cluster store
+    DIR/inter-broker.token    the secret with which brokers authenticate each other
+    DIR/space-reserve         reserved space, freed when a start or a command finds the disk full
+    DIR/bucket.json           which bucket the cluster uses
+    DIR/settings.json         which protective broker settings the last start had
+    DIR/deleted-cluster.json  the Cluster between its deletion and the next start
+    DIR/console.url           the console's URL with its token, while a supervisor runs; readable only by its owner
+    DIR/users/                each User's password and client settings
+    DIR/bucket/               the default bucket for sealed segments
+    DIR/broker-<i>/           data/, pid (while the process runs), broker.log; kept after the broker is removed
 """
 
 from __future__ import annotations
@@ -36,9 +41,12 @@ INTERNAL_LISTENER = "INTERNAL"
 DEFAULT_DATA_DIR = ".strandline"
 # A broker's HTTP port is this much higher than its Kafka port.
 HTTP_PORT_OFFSET = 1000
+# A larger broker.log is rotated when it is next opened.
 _MAX_LOG_BYTES = 16 << 20
 _TOKEN_BYTES = 32
+# The size of the file whose deletion makes room for opening the store on a full disk.
 _RESERVE_BYTES = 8 << 20
+# Together, these let a supervisor wait five seconds for commands that are only testing the lock.
 _LOCK_ATTEMPTS = 100
 _LOCK_RETRY_S = 0.05
 
@@ -48,7 +56,11 @@ class LayoutError(Exception):
 
 
 def _lock_exclusively(fd: int) -> None:
-    """Lock a file, after waiting for the brief shared locks of `DataDir.in_use`. Raises BlockingIOError."""
+    """Lock a file for a supervisor. Raises BlockingIOError if another supervisor holds the lock.
+
+    `DataDir.in_use` tests the lock by taking it in shared mode for a moment, which also makes an exclusive lock fail.
+    This function waits for such a test to end, but does not wait for a supervisor.
+    """
     for _ in range(_LOCK_ATTEMPTS):
         # The shared lock fails only if a supervisor holds the file.
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -145,7 +157,10 @@ class DataDir:
         occupy_space(self.reserve_file, _RESERVE_BYTES)
 
     def release_reserve(self) -> None:
-        """Free the reserved space if the disk is full, because deleting topics requires opening the store."""
+        """Free the reserved space if the disk is full.
+
+        A user frees space by deleting topics, but the store cannot be opened on a disk that is completely full.
+        """
         with contextlib.suppress(OSError):
             if shutil.disk_usage(self.path).free < _RESERVE_BYTES:
                 self.reserve_file.unlink()

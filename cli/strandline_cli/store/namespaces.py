@@ -2,6 +2,9 @@
 
 The Cluster's own namespace is `default`. Every other namespace has a store of its own, which brokers never open, and a
 Namespace object in the Cluster's store for its labels. A Cluster without tenants ignores `metadata.namespace`.
+
+A *tenant* is a namespace that the Cluster's `spec.tenants` allows to declare Topics and Users. Any other namespace that
+declares them is an *outsider*.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.users.outsiders import reject_outsiders
 
+# Kubernetes gives every Namespace this label, so that a label selector can select it by name.
 _NAME_LABEL: Final = "kubernetes.io/metadata.name"
 _MAX_NAME_LENGTH: Final = 63
 _POLL_INTERVAL_S: Final = 1.0
@@ -42,7 +46,10 @@ def namespace_option(command: _Command) -> _Command:
 
 
 def store_in(store: SqliteStore, namespace: str) -> SqliteStore:
-    """Return the store of an existing namespace. Raises ClickException."""
+    """Return the store with a namespace's objects. Raises ClickException if the namespace does not exist.
+
+    Both `default` and an empty string mean the Cluster's own namespace.
+    """
     if namespace in ("", DEFAULT_NAMESPACE):
         return store
     if not (is_namespace_name(namespace) and store.has_namespace(namespace)):
@@ -67,7 +74,10 @@ async def namespaced_objects(store: SqliteStore) -> list[Object]:
 
 
 async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str] | None = None) -> None:
-    """Create a Namespace, or replace its labels if `labels` is given. Raises StoreError."""
+    """Create a Namespace unless it exists. Raises StoreError.
+
+    If `labels` is given, even as an empty mapping, it replaces the labels of an existing Namespace. None keeps them.
+    """
     wanted = {**(labels or {}), _NAME_LABEL: name}
     with contextlib.suppress(AlreadyExists):
         await store.create(NAMESPACE, new_object(NAMESPACE, name, {}, labels=wanted))
@@ -79,6 +89,7 @@ async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str]
 
 async def keep_rejecting_outsiders(store: SqliteStore, view: ClusterView) -> None:
     """Keep rejecting the objects of namespaces that are not tenants, until cancelled. Raises StoreError."""
+    # A Cluster without tenants ignores namespaces, so polling starts only when it has tenants.
     await view.wait_until(lambda seen: seen.cluster is not None and "tenants" in seen.cluster.spec)
     while True:
         await asyncio.sleep(_POLL_INTERVAL_S)

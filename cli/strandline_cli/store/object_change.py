@@ -26,15 +26,16 @@ class Applied(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ObjectChange:
-    """The change that a manifest makes to an object. `old` is None if the object does not exist yet.
-
-    `warnings` describe the data or protection that the change removes. They are printed before the change is written.
-    """
+    """The change that a manifest makes to an object."""
 
     old: Object | None
+    """The stored object, or None if the object does not exist yet."""
     new: Object
+    """The object as it will be after the change."""
     operations: Sequence[Operation] = ()
+    """The JSON patch that turns `old` into `new`. It is empty for a new object and for an unchanged one."""
     warnings: Sequence[str] = ()
+    """The data or protection that the change removes. Commands print these before they write the change."""
 
     @property
     def outcome(self) -> Applied:
@@ -49,7 +50,10 @@ class ObjectChange:
         return str(self.new["metadata"].get("namespace", ""))
 
     def retention_notes(self) -> Iterator[str]:
-        """Yield each new retention limit in words: those of a Topic, or a Cluster's defaults and limits for tenants."""
+        """Yield a sentence for each new or changed retention limit, so that the user can check its size in plain units.
+
+        For a Topic, these are its own limits. For a Cluster, they are the topic defaults and the limits for tenants.
+        """
         before, after = config_of(self.old), config_of(self.new)
         yield from retention_notes(dict(after.items() - before.items()))
         former_limits = set(_tenant_retention(self.old))
@@ -90,7 +94,10 @@ def _tenant_retention(obj: Object | None) -> Iterator[str]:
 
 
 def _fields(obj: Object) -> dict[str, str]:
-    """Flatten spec, labels and annotations into a map from field path to JSON value."""
+    """Flatten spec, labels and annotations into a map from field path to JSON value.
+
+    For example, `{"spec": {"replicas": 3}}` becomes `{"spec.replicas": "3"}`. A list counts as a single value.
+    """
     values_by_path: dict[str, str] = {}
     metadata = obj.get("metadata") or {}
     unvisited: list[tuple[str, Any]] = [

@@ -1,6 +1,10 @@
 """Stores the password of each User in `strandline dev` in a properties file, for `--properties` and Kafka's tools.
 
-The first line is a comment with the state that the next reconciliation needs. Only the owner can read the files.
+On Kubernetes, the controller stores a User's password and client settings in a Secret. A local cluster has no Secrets,
+so each User gets a file that only its owner can read.
+
+The controller must also read back what it wrote. The file's first line is therefore a comment with a JSON object, the
+*state*: the User's UID, a random version, the `settings` that were passed to `FolderPasswords.write`, and the password.
 """
 
 from __future__ import annotations
@@ -22,16 +26,17 @@ _SUFFIX = ".properties"
 
 
 class FolderPasswords:
-    """See `controller.users.user_passwords.Passwords`."""
+    """Implements the controller's `Passwords` protocol with one file for each User."""
 
     advice = "start strandline dev with --listener SASL_PLAINTEXT://127.0.0.1:9192, for example"
+    # Without Secrets, a User cannot supply its own password, so the controller generates every password.
     secret_reader = None
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
     def place(self, user: User) -> str:
-        """See `Passwords.place`."""
+        """Return the path of the User's file, for messages."""
         return str(self._file(user))
 
     def _file(self, user: User) -> Path:
@@ -41,30 +46,31 @@ class FolderPasswords:
         return self._folder / f"{prefix}{user.name}{_SUFFIX}"
 
     async def metadata_of(self, user: User) -> StoredPassword | None:
-        """See `Passwords.metadata_of`."""
+        """Return the version and settings of the User's password, or None if it has none."""
         state = self._read(user)
         return StoredPassword(state["version"], state["settings"]) if state else None
 
     async def read(self, user: User) -> str:
-        """See `Passwords.read`."""
+        """Return the User's password, or an empty string if it has none."""
         return str(self._read(user).get("password", ""))
 
     async def write(
         self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
     ) -> StoredPassword:
-        """See `Passwords.write`."""
-        del old  # There is only one writer.
+        """Replace the User's file with the password and the client properties in `values`, under a new version."""
+        del old  # It serves to detect a concurrent write, but only one process writes these files.
         version = os.urandom(8).hex()
         state = {"user": user.uid, "version": version, "settings": settings, "password": values["password"]}
         self._replace(self._file(user), f"# {json.dumps(state)}\n{values['client.properties']}")
         return StoredPassword(version, settings)
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
-        """See `Passwords.ca_certificate`. Local listeners have no Secret."""
+        """Return an empty string, which means "unknown", because a local listener has no TLS Secret."""
         del namespace, tls_secret
         return ""
 
     def _replace(self, file: Path, text: str) -> None:
+        """Replace a file atomically, so that a reader never sees half of it. Raises Unavailable."""
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             descriptor, temporary = tempfile.mkstemp(dir=self._folder)  # mode 0600
@@ -75,14 +81,17 @@ class FolderPasswords:
             raise Unavailable(f"{file} cannot be written: {error.strerror}") from error
 
     async def keep_only(self, users: Iterable[User]) -> None:
-        """See `Passwords.keep_only`."""
+        """Delete the files of all other Users."""
         names = {self._file(user).name for user in users}
         for file in self._folder.glob(f"*{_SUFFIX}"):
             if file.name not in names:
                 file.unlink(missing_ok=True)
 
     def _read(self, user: User) -> dict[str, Any]:
-        """Return the state in the first line. It is empty if the file is missing or belongs to another User."""
+        """Return the state in the first line of the User's file. Raises Unavailable.
+
+        The result is empty if the file is missing or damaged, or if it belongs to an earlier User of the same name.
+        """
         try:
             with self._file(user).open(encoding="ascii", errors="replace") as file:
                 state = json.loads(file.readline().removeprefix("#"))
@@ -97,7 +106,11 @@ class FolderPasswords:
 def login_connection(
     listeners: Iterable[str], protocols: Mapping[str, str], brokers: int
 ) -> Connection | None:
-    """Return the first SASL listener among the values of `--listener`. `protocols` maps listener names to protocols."""
+    """Return where a client can authenticate with a password, or None if there is no SASL listener.
+
+    `listeners` are the values of `--listener`, of which the first one with SASL is used. Each has the port of broker 0,
+    and the other brokers use the following ports. `protocols` maps listener names to security protocols.
+    """
     for listener in listeners:
         name, _, address = listener.partition("://")
         protocol = protocols.get(name.strip().upper(), "")

@@ -1,4 +1,9 @@
-"""Checks that brokers can be emptied before a command stores the request, because a stored request stays in force."""
+"""Checks that brokers can be emptied before a command removes or drains them.
+
+To *empty* a broker is to move all its replicas to other brokers. The controller rejects that if, for example, a topic
+has more replicas than brokers would remain. The request would stay in the Cluster's spec even then, and remain in
+force. Commands therefore run the controller's planner on a snapshot first, and store only a request that passes.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +16,7 @@ from strandline_operator.controller.topics.adoption import current_replicas
 from strandline_operator.controller.topics.default_replicas import scale_down_floors
 from strandline_operator.controller.world import TopicSets, World
 
+# The most topics that a warning names.
 _MAX_NAMES = 10
 
 
@@ -41,6 +47,7 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
         factor = declared_factors.get(sets.topic_name)
         if factor and factor < current_replicas(sets):
             lowered[sets.topic_id] = factor
+    # The plan is discarded and only its rejections matter, so the brokers need no identity besides their ids.
     brokers = tuple(BrokerIdentity(broker_id, 0, "") for broker_id in sorted(remaining))
     objective = planner.Objective(
         brokers,
@@ -54,7 +61,11 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
 
 
 def scale_down_warning(world: World, new: Cluster) -> str:
-    """Return which topics lose replicas by a change of the Cluster; an empty string if none does."""
+    """Return a warning that names the topics which lose replicas by a change of the Cluster, or an empty string.
+
+    Two kinds of topic do not prevent a scale-down, but shrink with the cluster: topics that use the built-in default
+    replication factor, and deleted topics whose records are not purged yet.
+    """
     if world.cluster is None or not empties_more(world.cluster, new):
         return ""
     count = len(_remaining(new))

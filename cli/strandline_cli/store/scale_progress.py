@@ -25,13 +25,16 @@ from strandline_cluster.reasons import Reason
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot of the objects that scaling involves."""
+    """The objects that scaling involves, as read at one time. A command takes new snapshots to follow the progress."""
 
     cluster: Cluster
     state: ClusterState | None
+    """The controller's record of the cluster, or None if it has not written one yet."""
     leases: Mapping[int, BrokerLease]
+    """The Lease in which each broker reports its state, by broker id."""
     rebalances: Sequence[Rebalance]
     slices: Sequence[PartitionSet]
+    """The PartitionSets, each of which holds the state of consecutive partitions of one topic."""
 
     @property
     def running_brokers(self) -> frozenset[int]:
@@ -52,7 +55,7 @@ class Snapshot:
 
     @property
     def rejected_rebalance(self) -> Rebalance | None:
-        """The automatic Rebalance for these brokers, if the controller has rejected it."""
+        """The automatic Rebalance that would empty `brokers_to_empty`, if the controller has rejected it."""
         for rebalance in self.rebalances:
             is_rejected_automatic = is_rejected(rebalance) and summary.is_automatic(rebalance)
             if is_rejected_automatic and rebalance.leaving == self.brokers_to_empty:
@@ -71,7 +74,12 @@ class Snapshot:
         return "; ".join(commands)
 
     def unfinished(self) -> str:
-        """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
+        """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec.
+
+        Only the first unfinished step is described. The steps are checked in this order: a running Rebalance, brokers
+        that have yet to start, replicas on brokers that must be emptied, removed brokers that have yet to stop, new
+        brokers without partitions, and any other reassignment.
+        """
         cluster = self.cluster
         active = self.active_rebalances
         if active:
@@ -126,6 +134,7 @@ class Snapshot:
         return broker_ids
 
     def _brokers_with_deleted_topics(self) -> set[int]:
+        """Return the brokers that hold replicas of deleted topics, which are kept for an undelete."""
         broker_ids: set[int] = set()
         for _, _, state in summary.partitions(slice_ for slice_ in self.slices if slice_.deleting):
             broker_ids.update(state.replicas)

@@ -1,4 +1,8 @@
-"""A snapshot of a cluster's objects, from which commands predict the effect of a change."""
+"""A snapshot of a cluster's objects, from which commands predict the effect of a change.
+
+The snapshot is a `World`, the same type from which the controller makes its decisions. A command can therefore call the
+controller's own functions to find out what a change would do, before it stores the change.
+"""
 
 from __future__ import annotations
 
@@ -46,6 +50,7 @@ async def read_world(store: ClusterStore, cluster: str) -> World:
     grace_periods_ms = {slice_.topic_id: grace_ms for slice_, grace_ms in slices}
     return World(
         cluster,
+        # The snapshot has no current time, so it is not suitable for decisions about deadlines.
         now_ms=0,
         cluster=next((stored for stored in clusters if stored.name == cluster), None),
         state=next((state for state in states if state.cluster == cluster), None),
@@ -65,10 +70,11 @@ def read_local_world(data_dir: Path) -> World:
 
 
 def inherited_defaults(world: World) -> dict[str, str]:
-    """Return the topic defaults of a deleted Cluster, as far as its topics show them.
+    """Reconstruct the topic defaults of a deleted Cluster from the topics that it has left behind.
 
-    A topic inherited each setting that its Topic does not declare. A value was a default if all topics that inherited
-    the setting have that value. Tenants' topics are skipped, because their limits replace defaults.
+    A topic has inherited each setting that its Topic does not declare. If all topics that inherited a setting have the
+    same value, that value was the default. For example, if no Topic declares `retention.ms` and every topic has one
+    day, the default was one day. Tenants' topics are skipped, because a tenant's limit may have replaced the default.
     """
     tenants = tenancy.recorded_tenants(world.state)
     # For each topic, its effective settings and those that its Topic declares.

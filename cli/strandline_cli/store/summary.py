@@ -44,6 +44,7 @@ from strandline_operator.controller.status.health import describe
 
 BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
 PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")
+# The REASON column of a topic that is still served although its Topic object was deleted.
 RETAINED = "its Topic object is gone; apply it again to manage it"
 # The last column of every table.
 _REASON = "Reason"
@@ -55,7 +56,8 @@ UNSEEN = {"conditions": [{"type": "Ready", "status": "Unknown", "message": "not 
 # A step of a column's jsonPath: `.status`, or `.conditions[?(@.type=="Ready")]`.
 _STEP = re.compile(r'\.(\w+)(?:\[\?\(@\.(\w+)=="(\w+)"\)\])?')
 
-_PROTECTION = {
+# The words of `bucket_line` for each reason of the condition that reports whether records reach the bucket.
+_UPLOAD_STATE_BY_REASON = {
     "UploadsInTime": "uploads up to date",
     UPLOADS_PENDING: "empty so far: segments are uploaded when they are full or ten minutes old",
     "RecordsLost": "records are lost",
@@ -110,7 +112,11 @@ def object_table(
 
 
 def _cell(obj: Object, column: Mapping[str, Any], now_ms: int) -> str:
-    """Return the value at a printer column's jsonPath, or an empty string if the object lacks it."""
+    """Return the text of one column for an object, or an empty string if the object lacks the value.
+
+    `column` is a printer column of the CRD, which tells `kubectl get` where to find the value with a JSONPath. Only two
+    kinds of step are supported: a key, and a key followed by a filter that selects one item of a list.
+    """
     value: Any = obj
     for key, field, wanted in _STEP.findall(column["jsonPath"]):
         value = (value or {}).get(key)
@@ -128,7 +134,11 @@ def reason(status: Mapping[str, Any]) -> str:
 
 
 def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
-    """Yield stand-in Topic objects for the topics that have none."""
+    """Yield a stand-in Topic object for each served topic that has no Topic in the Cluster's namespace.
+
+    Either the Topic was deleted and its topic retained, or the Topic is in a tenant's namespace. A stand-in has only a
+    name and a status, which is computed from the partitions, so that tables can list the topic like any other.
+    """
     all_slices = list(slices)
     tenants = declaring_tenants(all_slices)
     for name in sorted({*without_topic_object(all_slices, topic_names), *tenants}):
@@ -166,16 +176,15 @@ def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[in
 
 
 def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: bool, mark: str = "") -> Row:
-    """Return the row of one broker.
+    """Return the row of one broker, with the cells of `BROKER_COLUMNS`.
 
-    If the cluster is not `supervised`, its Leases are stale. `process` is whether the broker's process runs, and `mark`
-    comes from `broker_marks`.
+    A broker reports its state in its Lease, but a killed broker cannot update the Lease. Two facts therefore override
+    it. `supervised` is whether `strandline dev` runs; if not, the broker is "stopped". `process` is whether the
+    broker's process runs; if not, a broker that still holds its Lease is "down".
+
+    `leads` is the number of partitions that the broker leads, and `mark` comes from `broker_marks`.
     """
-    state = lease.state.value if lease.held and supervised else "stopped"
-    if state != "stopped" and not process:
-        state = "down"
-    elif state != "stopped" and not lease.writable:
-        state += ", cannot write"
+    state = _broker_state(lease, supervised=supervised, process=process)
     if mark:
         state += f", {mark}"
     addresses = [
@@ -183,6 +192,15 @@ def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: boo
     ]
     http = f"{lease.http.host}:{lease.http.port}" if lease.http else ""
     return (str(lease.broker_id), state, next(iter(addresses), ""), http, lease.rack or "", str(leads))
+
+
+def _broker_state(lease: BrokerLease, *, supervised: bool, process: bool) -> str:
+    state: str = lease.state.value if lease.held and supervised else "stopped"
+    if state == "stopped":
+        return state
+    if not process:
+        return "down"
+    return state if lease.writable else f"{state}, cannot write"
 
 
 def partition_rows(slices: Iterable[PartitionSet]) -> list[Row]:
@@ -243,6 +261,7 @@ def is_automatic(rebalance: Rebalance) -> bool:
 
 def is_active(rebalance: Rebalance) -> bool:
     """Return whether a Rebalance is moving partitions or is about to."""
+    # An empty plan means that nothing has to move. A plan of None is still being computed.
     is_over = rebalance.ended or rebalance.status.get("phase") == "Refused" or rebalance.plan == ()
     return rebalance.mode is not RebalanceMode.DRY_RUN and not is_over
 
@@ -287,6 +306,7 @@ def plan_line(rebalance: Rebalance) -> str:
 
 
 def _to_copy(rebalance: Rebalance) -> str:
+    """Describe how much data a Rebalance copies between brokers, and how long that is expected to take."""
     in_bucket = rebalance.status.get("inBucket", "0 B")
     note = f" ({in_bucket} more are in the bucket)" if in_bucket != "0 B" else ""
     return f"{rebalance.status.get('toCopy', '?')} to copy{note}, about {rebalance.status.get('estimatedSeconds', '?')} s"
@@ -306,7 +326,7 @@ def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[s
 
 
 def declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
-    """Return the namespace of each visible topic whose Topic object is a tenant's."""
+    """Return the tenant's namespace, by topic name, for each served topic that a tenant declares with a Topic."""
     heads = (slice_ for slice_ in slices if slice_.slice_index == 0 and not slice_.deleting)
     return {
         slice_.topic_name: slice_.owner.namespace
@@ -434,7 +454,9 @@ def bucket_line(status: Mapping[str, Any]) -> str:
         parts = [f"cannot be used ({reachable['reason']})"]
     # Uploads are not reported as healthy next to a bucket that cannot be used.
     if is_reachable or protected.get("status") != "True":
-        parts.append(_PROTECTION.get(protected.get("reason", ""), "the state of uploads is unknown"))
+        parts.append(
+            _UPLOAD_STATE_BY_REASON.get(protected.get("reason", ""), "the state of uploads is unknown")
+        )
     pressure = condition(status, DISK_PRESSURE)
     if pressure:
         parts.append(

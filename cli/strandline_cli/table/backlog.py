@@ -1,4 +1,12 @@
-"""The batches that were fetched but not yet turned into rows. Collecting them keeps the row groups large."""
+"""Holds the record batches that a Table's writer has fetched but not yet turned into rows.
+
+Each write to a Parquet file becomes a row group, and small row groups are slow to query. The writer therefore collects
+the results of many fetches in a *backlog* before it writes them. A *slice* is one such result: consecutive batches of
+one partition.
+
+The writer may have to commit when only a part of the backlog is written, for example because the data files are full.
+The backlog then tells it the *position* of each partition, that is, how far the written rows reach.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +18,9 @@ from strandline_cli.export.model import Slice
 from strandline_cli.table.checkpoint import BatchDigest, Position
 
 _FULL_BYTES: Final = 6 << 20
+"""A backlog of this size is large enough to be written."""
 _OVERHEAD_BYTES: Final = 1 << 10
-"""The memory of a slice apart from its data."""
+"""An estimate of a slice's memory apart from its data, so that many tiny slices also fill the backlog."""
 
 
 class _Entry(NamedTuple):
@@ -47,7 +56,12 @@ class Backlog:
         return after
 
     def positions_after(self, partition: int, offset: int) -> Mapping[int, Position]:
-        """Return the positions that change if all rows up to and including this record are written."""
+        """Return the positions that are reached when all rows up to and including this record are written.
+
+        Rows are written in the order of the slices. So the earlier slices count in full, the record's own slice counts
+        up to the record, and later slices do not count. A partition that has only later slices is absent from the
+        result.
+        """
         positions = {}
         for slice_, before, after in self._entries:
             if slice_.partition == partition and offset in slice_.offsets:
@@ -58,7 +72,10 @@ class Backlog:
 
 
 def _position_at(slice_: Slice, next_offset: int, before: Position) -> Position:
-    """Return the position at an offset of a slice, with the digest of the batch that has the offset before it."""
+    """Return the position after reading a slice up to, but not including, `next_offset`.
+
+    The position gets the digest of the last batch that was read, and keeps the other fields of `before`.
+    """
     for _, header in iter_batches(slice_.data):
         if header.next_offset >= next_offset:
             return before._replace(next_offset=next_offset, last_batch=BatchDigest.of(header))

@@ -1,4 +1,14 @@
-"""Opens a catalog, and turns the failures of a catalog or its storage into problems without credentials."""
+"""Opens the Iceberg catalog for a Table's writer, and keeps credentials out of its error messages.
+
+A *catalog* is the service that stores which metadata file is a table's current one. The writer supports REST catalogs
+and, for local use, SQLite. It uses the library pyiceberg, to which this module adds three protections:
+
+- Requests to a REST catalog time out, so that a catalog that hangs cannot block the writer forever.
+- Some properties name a Python class, which pyiceberg imports and calls. For a REST catalog, only classes of pyiceberg
+  and pyarrow are accepted, so that neither a Table's author nor the server can run code in the writer's pod.
+- A library's exception may quote a token or a password, and the writer's errors appear in the Table's status.
+  `Failures` removes such secrets from the text.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +47,11 @@ _SECRET_NAME: Final = re.compile(
 # The user name and password of a URL, or its query.
 _SECRET_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=\?)[^\s'\"]*=[^\s'\"]*")
 _MIN_SECRET_CHARACTERS: Final = 4
+"""A shorter secret is not hidden, because its characters would also match ordinary words in a message."""
 _MAX_SECRETS: Final = 1_000
+"""A catalog may keep issuing new credentials, so only this many recent ones are remembered."""
 _MAX_CAUSE_CHARACTERS: Final = 500
+"""The most text of a library's exception that a message quotes."""
 _HIDDEN: Final = "***"
 
 
@@ -87,13 +100,17 @@ class _RestCatalog(RestCatalog):
         super()._config_headers(session)
 
     def _learn_authorization(self, response: Any, **_: Any) -> None:
-        """Hide the credential that a response may quote. No property has an encoded login or an issued token."""
+        """Remember the credential in a request's Authorization header as a secret, because an error may quote it.
+
+        The properties do not reveal this value: it is either an encoded user name and password, or a token that the
+        server has issued.
+        """
         authorization = response.request.headers.get("Authorization", "")
         self._failures.learn_secrets({"token": authorization.rpartition(" ")[2]})
 
 
 def _reject_foreign_classes(properties: Mapping[str, Any]) -> None:
-    """Raise CommandError if pyiceberg would call code of the properties' choice. A Table's author may not run code."""
+    """Raise CommandError if the properties would make pyiceberg load a class from an untrusted package."""
     for name in _CLASS_PROPERTIES:
         if properties.get(name) and not str(properties[name]).startswith(_TRUSTED_PACKAGES):
             raise CommandError(
@@ -107,7 +124,7 @@ def _reject_foreign_classes(properties: Mapping[str, Any]) -> None:
 
 
 def check_properties(properties: Mapping[str, str]) -> str:
-    """Return the type of the catalog, `rest` or `sql`. Raises CommandError."""
+    """Validate a catalog's properties, and return its type, `rest` or `sql`. Raises CommandError."""
     uri = properties.get("uri", "")
     if not uri:
         raise CommandError(
@@ -165,7 +182,10 @@ def _nested(properties: Mapping[str, str]) -> dict[str, Any]:
 
 
 class Failures:
-    """The boundary for the exceptions of pyiceberg and of the libraries below it, whose texts may quote credentials."""
+    """Converts the exceptions of pyiceberg and the libraries below it to ProblemError, without credentials.
+
+    Pass every set of properties to `learn_secrets`, and wrap every call of the libraries in `translated`.
+    """
 
     def __init__(self) -> None:
         self._secrets: dict[str, None] = {}

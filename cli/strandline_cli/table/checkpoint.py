@@ -1,4 +1,13 @@
-"""The checkpoint, which says exactly which records a table has. Every commit stores it as JSON (docs/formats.md)."""
+"""The checkpoint, which records exactly which of a topic's records an Iceberg table contains.
+
+A Table's writer copies records from a topic into an Iceberg table. Each commit stores a checkpoint together with the
+new rows, in one atomic step. After a crash, the writer continues from the checkpoint, and so neither skips nor repeats
+a record.
+
+The checkpoint has a *position* for each partition. Besides the next offset, a position has what the writer needs to
+notice two kinds of damage: a log whose records were replaced (see `history`), and tombstones that compaction removed
+before they were read (see `losses`). The JSON form is described in docs/formats.md.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +21,17 @@ from strandline_broker.wire.batch import BatchHeader
 from strandline_cluster.model.table import TableIdentity
 
 KEY: Final = "strandline.checkpoint"
-"""The name in a snapshot's summary, and of the table property."""
+"""The key under which the checkpoint is stored, both in a snapshot's summary and in the table's properties."""
 SEQUENCE_KEY: Final = "strandline.checkpoint.sequence-number"
 """The table property with the sequence number of the snapshot that the property `KEY` describes."""
 _VERSION: Final = 1
 
 
 class BatchDigest(NamedTuple):
-    """What identifies a record batch. Compaction changes only `record_count` and `crc`."""
+    """The header fields by which the writer later recognizes a record batch in the log.
+
+    Compaction may remove records from the batch, which changes only `record_count` and `crc`.
+    """
 
     base_offset: int
     last_offset: int
@@ -40,9 +52,10 @@ class Position(NamedTuple):
 
     next_offset: int
     last_batch: BatchDigest | None = None
-    """The last batch that was read. It may reach beyond `next_offset`."""
+    """The last batch that was read, or None if none was. It reaches beyond `next_offset` if it was read only in part."""
     complete_ms: int | None = None
-    """A time at which every tombstone for the records below `next_offset` had been read, or was not yet written."""
+    """The last wall-clock time at which the table was known to lack no tombstone, or None if there is no such time. A
+    tombstone that is written later stays in the topic for at least `delete.retention.ms`."""
     tombstone_retention_ms: int | None = None
     """The topic's `delete.retention.ms` at `complete_ms`, if the topic was known to be compacted."""
 
@@ -52,14 +65,18 @@ class Checkpoint:
     """The table has each committed record below the positions once, and no other record."""
 
     owner: TableIdentity
+    """The Table that writes the Iceberg table. The writer of any other Table refuses to append to it."""
     topic: str
     topic_id: str
+    """The topic's id, which reveals that the topic was deleted and created again under the same name."""
     positions: Mapping[int, Position]
+    """By partition number."""
     rows: int
     """The number of rows that all commits so far have added."""
     error_rows: int
-    """How many of those rows have an error."""
+    """How many of those rows have an error in place of a decoded key or value."""
     committed_ms: int
+    """The wall-clock time at which the commit was prepared."""
 
     def to_json(self) -> str:
         """Return the stored form."""
@@ -90,7 +107,10 @@ class Checkpoint:
                 TableIdentity(fields["namespace"], fields["name"]),
                 fields["topic"],
                 fields["topicId"],
-                {int(partition): _position(*entry) for partition, entry in fields["partitions"].items()},
+                {
+                    int(partition): _parse_position(*entry)
+                    for partition, entry in fields["partitions"].items()
+                },
                 int(fields["rows"]),
                 int(fields["errorRows"]),
                 int(fields["committedMs"]),
@@ -107,13 +127,13 @@ def _stored_entry(position: Position) -> list[int | None]:
     return entry
 
 
-def _position(next_offset: Any, complete_ms: Any, retention_ms: Any, *digest: Any) -> Position:
+def _parse_position(next_offset: Any, complete_ms: Any, retention_ms: Any, *digest: Any) -> Position:
     """Parse the items of a list from `_stored_entry`."""
     last_batch = BatchDigest(*map(int, digest)) if digest else None
-    return Position(int(next_offset), last_batch, _optional(complete_ms), _optional(retention_ms))
+    return Position(int(next_offset), last_batch, _optional_int(complete_ms), _optional_int(retention_ms))
 
 
-def _optional(number: Any) -> int | None:
+def _optional_int(number: Any) -> int | None:
     return None if number is None else int(number)
 
 

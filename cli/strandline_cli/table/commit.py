@@ -1,14 +1,21 @@
-"""Commits data files together with their checkpoint, at most once.
+"""Adds data files and their checkpoint to an Iceberg table, at most once, even if responses are lost.
 
-The catalog applies a commit only if the table's current snapshot is still the one that the commit names. Before every
-attempt, the writer loads the table and compares checkpoints. pyiceberg's transactions are not used, because after a refusal
-they repeat an append on top of the other writer's snapshot, which duplicates the rows.
+A *checkpoint* records up to which offsets the table has the topic's records. New data files contain the records that
+follow one particular checkpoint, their *base*. Appending them to a table with any other checkpoint would duplicate or
+skip rows.
 
-    the loaded table has                  the writer
-    ───────────────────────────────────   ───────────────────────────────────
-    this commit's checkpoint              is done
-    the checkpoint that the files follow  commits the same files (again)
-    any other checkpoint                  continues from that checkpoint
+A commit may need several *attempts*, because another program may change the table at the same time, or a request may
+time out. The catalog applies an attempt only if the table's current snapshot is still the one that the attempt names.
+Before each attempt, the writer loads the table and compares checkpoints:
+
+    the loaded table has        the writer
+    ─────────────────────────   ───────────────────────────────────────────────────────
+    this commit's checkpoint    is done, because an earlier attempt was applied
+    the base's checkpoint       sends the same files in a new attempt
+    any other checkpoint        abandons the files, and continues from that checkpoint
+
+pyiceberg's transactions are not used, because after a conflict they repeat the append on top of the other writer's
+snapshot, which duplicates the rows.
 """
 
 from __future__ import annotations
@@ -35,6 +42,7 @@ from strandline_cli.table.snapshots import StagedSnapshot
 from strandline_cluster.model.table import TableReason
 
 MAX_ATTEMPTS: Final = 10
+"""The files are abandoned after this many requests."""
 MAX_FILE_AGE_MS: Final = 3_600_000
 """Older files are not committed, because an engine may have deleted them as orphans."""
 _REJECTIONS: Final = (CommitFailedException, BadRequestError, UnauthorizedError, ForbiddenError)
@@ -52,9 +60,10 @@ class Outcome(Enum):
 
 
 class Base(NamedTuple):
-    """The state of the table that new data files continue."""
+    """The state of the table at the time when the writer began the new data files."""
 
     checkpoint: Checkpoint | None
+    """None if no writer has committed to the table yet."""
     metadata: TableMetadata
 
 
@@ -69,7 +78,7 @@ class _Attempt(NamedTuple):
 
 
 class Commit:
-    """One set of files. Call `attempt` until it returns COMMITTED or ABANDONED."""
+    """The commit of one set of data files. Call `attempt` until it returns COMMITTED or ABANDONED."""
 
     def __init__(
         self,
@@ -92,10 +101,14 @@ class Commit:
         self._rejected_ids: set[int] = set()
         """The snapshot ids of the attempts that the catalog has rejected."""
         self.last_refusal: ProblemError | None = None
-        """Set if the catalog refused the last allowed attempt. Concurrent commits hardly explain so many refusals."""
+        """The error to report if the catalog has refused the last allowed attempt. Concurrent commits are unlikely to
+        cause so many refusals, so the catalog itself is probably at fault."""
 
     def attempt(self, now_ms: int) -> Outcome:
-        """Load the table, and commit if that is right. After ProblemError, the outcome is unknown."""
+        """Load the table, and send one commit request if the files still continue its checkpoint.
+
+        After ProblemError, the catalog may or may not have applied the request. The next call finds that out.
+        """
         table = self._table
         table.reload()
         applied = self._applied_attempt()
@@ -227,7 +240,12 @@ class Commit:
         return updates
 
     def _clean_up(self, applied: _Attempt | None) -> None:
-        """Delete the files of the attempts that can no longer succeed, and those that the applied one has released."""
+        """Delete the files that are no longer needed. `applied` is the attempt that succeeded, or None if none has.
+
+        These are the manifests of the attempts that can no longer succeed, and the files that only the expired
+        snapshots used. If all attempts have certainly failed, the data files are deleted too. A failure is not raised,
+        but stored in the table's `cleanup_failure`.
+        """
         table = self._table
         table.cleanup_failure = None
         failed = self._failed_attempts(applied)
@@ -252,13 +270,15 @@ class Commit:
             # A table gives each sequence number to one snapshot. If another snapshot has it, the attempt cannot succeed.
             owner_id = id_by_sequence_number.get(lineage.sequence_number(snapshot))
             is_superseded = owner_id is not None and owner_id != snapshot.snapshot_id
-            # A proxy may repeat an applied request and return the second response. So the table must confirm a rejection.
+            # A rejection alone is no proof: a proxy may repeat a request that was applied, and return the rejection of
+            # the repetition. The attempt has failed only if the table is also unchanged.
             is_rejected = is_table_unchanged and snapshot.snapshot_id in self._rejected_ids
             if is_superseded or is_rejected:
                 failed.append(attempt)
         return failed
 
     def _delete_released_files(self, applied: _Attempt) -> None:
+        """Delete the manifests of the snapshots that an attempt has expired, and the metadata files that it outdated."""
         table = self._table
         present = {snapshot.snapshot_id for snapshot in table.metadata.snapshots}
         expired = [snapshot for snapshot in applied.expired if snapshot.snapshot_id not in present]

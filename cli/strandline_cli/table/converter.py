@@ -1,4 +1,15 @@
-"""Turns rows of bytes into rows with the table's schema, which it extends where the rows need that."""
+"""Decodes the keys and values of records, and converts the results to rows of an Iceberg table.
+
+The input is *raw rows*: one row for each record, with the key and the value as bytes. Records may have different
+schemas, so the decoder returns the values in *groups*, each with the rows of one type. The converter then
+
+1. extends the table's schema until it can hold every group,
+2. converts each group to the extended type, and
+3. merges the groups back into the order of the records.
+
+A value that cannot be decoded becomes a row with an error and the raw bytes. If a value is decoded but its type
+conflicts with the table's, `spec.values.onIncompatible` decides whether it becomes such a row too, or stops the writer.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +33,10 @@ from strandline_cluster.model.table import OnIncompatible, TableReason, TableSpe
 
 
 class IncompatibleRowError(ProblemError):
-    """The table cannot take the value in this row. The rows before it may still be converted."""
+    """A value's type conflicts with the table's schema.
+
+    `row` is the index of the first such row. The caller can still convert and commit the rows before it.
+    """
 
     def __init__(self, row: int, message: str) -> None:
         super().__init__(TableReason.SCHEMA_INCOMPATIBLE, message)
@@ -30,7 +44,7 @@ class IncompatibleRowError(ProblemError):
 
 
 class Converter:
-    """Converts the rows for one commit."""
+    """Converts the rows for one commit, and collects the schema changes that the commit must include."""
 
     def __init__(self, spec: TableSpec, decoder: ValueDecoder, metadata: TableMetadata) -> None:
         self._spec = spec
@@ -40,10 +54,12 @@ class Converter:
         """The table's schema, extended for all converted rows."""
 
     def convert(self, raw_rows: pa.RecordBatch) -> pa.RecordBatch:
-        """Return one row for each raw row. After ProblemError, `columns` is unchanged."""
+        """Return one table row for each raw row, and extend `columns` for them. After ProblemError, it is unchanged."""
         keys = decode_plain(raw_rows["key"], self._spec.key_format)
+        # A key that is decoded may fail to decode, so the table then needs a column for its bytes too.
         has_raw_key = self._spec.key_format != BYTES
         columns = self._with_fixed_columns(raw_rows, keys, has_raw_key=has_raw_key)
+        # The column `value` is added with the first decoded value, because its type is unknown until then.
         has_value_column = any(field.name == "value" for field in columns.fields)
         groups = self._decoder.decode(raw_rows["value"], is_first=not has_value_column)
         columns, groups = self._with_values(columns, groups, raw_rows)
@@ -66,7 +82,7 @@ class Converter:
     def _with_fixed_columns(
         self, raw_rows: pa.RecordBatch, keys: DecodedColumn, *, has_raw_key: bool
     ) -> Schema:
-        """Return the schema with all columns except `value`."""
+        """Return the schema extended by the columns whose types do not depend on the records: all except `value`."""
         types = {field.name: field.type for field in raw_rows.schema if field.name != "value"}
         types |= {"key": keys.values.type, "raw": pa.binary()}
         if has_raw_key:
@@ -82,7 +98,11 @@ class Converter:
     def _with_values(
         self, columns: Schema, groups: Sequence[Group], raw_rows: pa.RecordBatch
     ) -> tuple[Schema, list[Group]]:
-        """Extend the schema for each group, in the order of their first records. Return it with the groups that fit."""
+        """Extend the column `value` for each group, and return the schema and the groups. Raises IncompatibleRowError.
+
+        Groups are taken in the order of their first records, so that the earlier record wins when two types conflict. A
+        group that conflicts is returned as errors, unless the spec says to stall.
+        """
         fitting = []
         by_first_row = {}
         for group in groups:

@@ -1,7 +1,10 @@
-"""Writes the Parquet files of one commit, with one open file for each day of the records' timestamps.
+"""Writes the Parquet files that one commit adds to an Iceberg table.
 
-A file grows in memory and is uploaded when it is complete. So a killed writer rarely leaves an orphan, and slow storage
-cannot make uploads pile up.
+The table is partitioned by the day of the records' timestamps, and a data file may hold rows of only one day. So one
+file is open for each day. Usually that is a single file, but a topic with old timestamps can need many.
+
+A file grows in memory and is uploaded only when it is complete. A killed writer therefore rarely leaves an *orphan*, a
+file that no snapshot refers to, and slow storage cannot make uploads pile up.
 """
 
 from __future__ import annotations
@@ -22,11 +25,14 @@ from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.metrics import column_metrics
 
 MAX_OPEN_FILES: Final = 16
+"""When one more day appears, the least recently written file is uploaded to make room."""
 MAX_DAYS_PER_WRITE: Final = 256
-"""With `MAX_OPEN_FILES`, this limits the files of a commit."""
+"""Each day in a call of `DataFiles.write` needs a file, so this and `MAX_OPEN_FILES` limit the files of a commit."""
 FULL_BYTES: Final = 48 << 20
+"""The total size of the open files at which they must be committed."""
 _FULL_COLUMN_CHUNKS: Final = 10_000
-"""An open file keeps about 1 KB for each column of each row group, however well the rows compress."""
+"""A second limit on memory. A column chunk is one column of one row group, and an open file keeps about 1 KB for each,
+however well the rows compress."""
 _US_PER_DAY: Final = 86_400_000_000
 
 
@@ -66,12 +72,17 @@ class _OpenFile:
 
 
 class DataFiles:
-    """The methods that upload raise ProblemError, after which the files are incomplete and must not be committed."""
+    """The data files of one commit. Call `write` until `is_full` or until a commit is due, and then `finish`.
+
+    Both methods may upload a file, and raise ProblemError if that fails. The files are then incomplete and must not be
+    committed.
+    """
 
     def __init__(self, table: IcebergTable) -> None:
         self._table = table
         self._open: dict[int | None, _OpenFile] = {}
-        """By day since 1970. The least recently written file is the first."""
+        """The open files by day since 1970, or under None for rows without a timestamp. The least recently written file
+        is the first."""
         self._uploaded: list[DataFile] = []
         self._column_chunks = 0
         self.rows = 0
@@ -79,12 +90,12 @@ class DataFiles:
 
     @property
     def is_full(self) -> bool:
-        """Whether the files must be committed before more rows are written."""
+        """Whether the files must be committed before more rows are written: they are large, or one is uploaded already."""
         size = sum(file.buffer.size for file in self._open.values())
         return bool(self._uploaded) or size >= FULL_BYTES or self._column_chunks >= _FULL_COLUMN_CHUNKS
 
     def write(self, rows: pa.RecordBatch) -> None:
-        """Add rows, which have at most `MAX_DAYS_PER_WRITE` days. See `count_writable`."""
+        """Add rows to the files of their days. Use `count_writable` to stay within `MAX_DAYS_PER_WRITE` days."""
         for day, day_rows in _by_day(rows):
             file = self._file_for(day, rows.schema)
             file.writer.write_batch(day_rows)
@@ -113,6 +124,7 @@ class DataFiles:
         return self._uploaded
 
     def _upload(self, day: int | None) -> None:
+        """Close and upload a day's open file, and record its description for the commit."""
         table = self._table
         file = self._open.pop(day)
         file.writer.close()
@@ -138,7 +150,7 @@ class DataFiles:
 
 
 def count_writable(rows: pa.RecordBatch) -> int:
-    """Return how many of the first rows have at most `MAX_DAYS_PER_WRITE` days."""
+    """Return the length of the longest prefix of `rows` that spans at most `MAX_DAYS_PER_WRITE` distinct days."""
     # This numbers the distinct days from 0, in the order of their first rows.
     day_numbers = pc.dictionary_encode(_days(rows), null_encoding="encode").indices
     first_excess: int = day_numbers.index(MAX_DAYS_PER_WRITE).as_py()
@@ -146,6 +158,7 @@ def count_writable(rows: pa.RecordBatch) -> int:
 
 
 def _days(rows: pa.RecordBatch) -> pa.Array:
+    """Return the day since 1970 of each row's timestamp."""
     times_us = rows["timestamp"].cast(pa.int64())
     # Arrow's division rounds towards zero, but a day before 1970 must be rounded down.
     days = pc.divide(times_us, _US_PER_DAY)

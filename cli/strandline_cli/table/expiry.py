@@ -1,7 +1,11 @@
-"""Expires the writer's own snapshots, and finds the metadata files that only they used.
+"""Chooses the old snapshots that a commit removes from an Iceberg table, and finds the files that only they used.
 
-Every commit rewrites the list of all snapshots, so their number must be limited. Data files are never deleted here. The
-snapshots of other engines are left to those engines, whose expiry also deletes the data files that they have replaced.
+Every commit adds a snapshot and rewrites the list of all snapshots, so their number must be limited. Removing a
+snapshot is called *expiring* it. Each snapshot has one *manifest list*, which names its *manifests*, which in turn name
+the data files. Snapshots share manifests, so a manifest may be deleted only when no remaining snapshot uses it.
+
+The writer expires only its own snapshots, and never deletes data files here. The snapshots of other engines are left to
+those engines, whose expiry also deletes the data files that they have replaced.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ _MIN_SNAPSHOTS: Final = 10
 _MAX_CHECKPOINT_BYTES: Final = 2 << 20
 """The limit for the checkpoints of all kept snapshots, which only topics with hundreds of partitions reach."""
 _MAX_EXPIRED_AT_ONCE: Final = 20
+"""Limits the work of one commit. Later commits expire the remaining snapshots."""
 
 
 def choose_expired(metadata: TableMetadata, now_ms: int) -> list[Snapshot]:
@@ -40,6 +45,7 @@ def choose_expired(metadata: TableMetadata, now_ms: int) -> list[Snapshot]:
             continue  # Another engine wrote this snapshot.
         count += 1
         checkpoint_bytes += len(checkpoint)
+        # The comparisons leave room for the snapshot that the commit is about to add.
         if count < _MIN_SNAPSHOTS or snapshot.snapshot_id in referenced:
             continue
         is_old = now_ms - snapshot.timestamp_ms > MAX_AGE_MS
@@ -56,7 +62,7 @@ def find_unused_files(table: Table, expired: Sequence[Snapshot]) -> list[str]:
     for snapshot in expired:
         unused |= _manifest_paths(table, snapshot)
     newest_expired_number = max(lineage.sequence_number(snapshot) for snapshot in expired)
-    for snapshot in _possible_users(table.metadata, newest_expired_number):
+    for snapshot in _snapshots_to_check(table.metadata, newest_expired_number):
         if not unused:
             break
         unused -= _manifest_paths(table, snapshot)
@@ -67,8 +73,8 @@ def _manifest_paths(table: Table, snapshot: Snapshot) -> set[str]:
     return {manifest.manifest_path for manifest in read_manifests(table, snapshot)}
 
 
-def _possible_users(metadata: TableMetadata, newest_expired_number: int) -> list[Snapshot]:
-    """Return snapshots that together have every manifest of the expired snapshots that is still in use.
+def _snapshots_to_check(metadata: TableMetadata, newest_expired_number: int) -> list[Snapshot]:
+    """Return the remaining snapshots whose manifests must be read to tell which old manifests are still in use.
 
     A snapshot gets an old manifest only from its parent. So if all ancestors of the current snapshot are newer than the
     expired ones, the oldest ancestor has every old manifest that the others have, and the others need not be read.

@@ -1,8 +1,22 @@
-"""Follows the committed records of a topic from given positions, and never passes a record unnoticed.
+"""Reads a topic's committed records for a Table's writer, and notices every record that the table would miss.
 
-A partition is fetched only while it is *verified*: its log was compared with its position under the current cluster id and
-leader epoch. The leader rejects a fetch with another epoch, and a response counts only if the metadata after it still shows
-the same cluster. Every error ends the verification.
+An ordinary consumer trusts its offset. That is not enough here: after a restore or an unclean election, the log may
+have other records at offsets that the table already contains, and retention may have deleted records that it does not
+contain yet. The follower therefore *verifies* a partition before it fetches from it, by comparing the log with the
+partition's *position* (the next offset, and a digest of the last batch that was read).
+
+A verification is valid for one cluster id and one leader epoch. It ends when either changes, and after every failed
+request. Each call of `Follower.poll` is one *round*:
+
+1. Verify the partitions that are not verified.
+2. Fetch from the verified partitions. A leader rejects a fetch with another epoch.
+3. Read the metadata again, and discard the responses of the partitions whose verification has ended meanwhile.
+4. Check the remaining responses for lost records, and add them to the *backlog*, from which the caller takes them.
+
+A failed request is retried in the next round, and is reported by `Follower.problem` if it keeps failing. Lost records
+raise ProblemError, and a log that contradicts its position raises DivergedError.
+
+The follower has nothing to do with a follower replica in Kafka's replication.
 """
 
 from __future__ import annotations
@@ -31,18 +45,22 @@ from strandline_cluster.model.table import OpenTransaction, TableProblem, TableR
 GRACE_S: Final = 15.0
 """How long requests may fail, as during an election, before that is a problem."""
 _ROUND_BYTES: Final = 8 << 20
+"""The bytes that one round requests. They are divided evenly among the leaders that it fetches from."""
 _LEADERS_PER_ROUND: Final = 8
+"""This and the next limit leave the remaining partitions to later rounds."""
 _PARTITIONS_PER_FETCH: Final = 256
 _BACKLOG_WAIT_MS: Final = 500
-"""A leader may need this time to read from its bucket."""
+"""How long a fetch waits for records that are known to exist. The leader may have to read them from its bucket."""
 _SETTINGS_INTERVAL_S: Final = 60.0
+"""How often the topic's settings are read while nothing depends on them."""
 _SETTINGS_AGE_S: Final = 10.0
-"""The oldest settings by which a hole is judged."""
+"""Whether missing offsets are harmless depends on the topic's settings. Older settings than this are read again first."""
 _DENIALS: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.SASL_AUTHENTICATION_FAILED)
+"""These errors need a user's action, so they are reported without waiting for `GRACE_S`."""
 
 
 class DivergedError(Exception):
-    """The logs of these partitions do not continue their positions."""
+    """The logs of these partitions have lost or replaced records that were already read."""
 
     def __init__(self, partitions: Collection[int]) -> None:
         super().__init__(partitions)
@@ -51,6 +69,8 @@ class DivergedError(Exception):
 
 @dataclass
 class _Failure:
+    """A series of failed requests without a success in between."""
+
     error: RequestError
     """The latest error."""
     since: float
@@ -70,7 +90,7 @@ class _Partition:
     stable_end: int | None = None
     """The last stable offset, as of the last fetch."""
     first_stable_end: int | None = None
-    """The last stable offset, as of the first fetch."""
+    """The last stable offset, as of the first fetch. The follower has caught up once it reaches this offset."""
     failure: _Failure | None = None
     """Set from a failed request until the next fetch that makes progress or reaches the end."""
 
@@ -78,12 +98,16 @@ class _Partition:
         return self.position is not None and offset is not None and self.position.next_offset >= offset
 
     @property
-    def has_backlog(self) -> bool:
+    def has_unfetched_records(self) -> bool:
+        """Whether the last fetch showed committed records after the position."""
         return self.stable_end is not None and not self.has_reached(self.stable_end)
 
 
 class Follower:
-    """Call `poll` repeatedly, and `take_backlog` whenever the backlog is full."""
+    """Follows one topic from a checkpoint, or from the log starts if the table has no checkpoint yet.
+
+    Call `poll` repeatedly, and `take_backlog` whenever the backlog is full.
+    """
 
     def __init__(
         self, cluster: Cluster, clock: Clock, spec: TableSpec, checkpoint: Checkpoint | None
@@ -98,9 +122,11 @@ class Follower:
         """The checkpoint's positions, or else the log starts."""
         self.backlog = Backlog()
         self._partitions = {number: _Partition(position) for number, position in self.start_positions.items()}
-        """In the order in which they are fetched."""
+        """By partition number, in the order in which they are fetched."""
         self._cluster_id: str | None = None
+        """None until the topic's metadata was read for the first time."""
         self._metadata_failure: _Failure | None = None
+        """Set while whole rounds fail, as opposed to the requests for single partitions."""
         self._losses: list[losses.Loss] = []
         """The losses found in this round. They are raised together, so that a user can accept them in one edit."""
         self._settings: dict[str, str] = {}
@@ -181,49 +207,56 @@ class Follower:
     # -- one round ---------------------------------------------------------------------------------------------------
 
     async def poll(self) -> bool:
-        """Fetch once, and return whether more records are ready. Raises ProblemError and DivergedError."""
+        """Run one round, and return whether more records are ready. Raises ProblemError and DivergedError."""
         try:
             if self._cluster_id is None or self._metadata_failure is not None:
-                await self._refresh()
+                await self._refresh_metadata()
             await self._verify_partitions()
             await self._watch_settings()
             requested_ms = self._clock.now_ms()
-            rows = await self._fetch_round() if self.has_started else {}
-            # The rows are valid only if the cluster, the topic and the leaders are still those that were verified.
-            await self._refresh()
+            responses = await self._fetch_round() if self.has_started else {}
+            # The responses are valid only if the cluster, the topic and the leaders are still the verified ones.
+            await self._refresh_metadata()
         except RequestError as error:
             self._metadata_failure = self._next_failure(self._metadata_failure, error)
             for state in self._partitions.values():
                 state.verified_epoch = None
             return False
         self._metadata_failure = None
-        for number, row in rows.items():
+        for number, row in responses.items():
             if number not in self._partitions or self._partitions[number].verified_epoch is None:
                 continue  # The new metadata has removed the partition, or has ended its verification.
             try:
-                await self._accept(number, row, requested_ms)
+                await self._add_to_backlog(number, row, requested_ms)
             except RequestError as error:
-                self._fail(number, error)
+                self._record_failure(number, error)
         self._raise_losses()
-        return any(state.has_backlog and state.failure is None for state in self._partitions.values())
+        return any(
+            state.has_unfetched_records and state.failure is None for state in self._partitions.values()
+        )
 
     def _next_failure(self, previous: _Failure | None, error: RequestError) -> _Failure:
         """Return the failure with the latest error, and with the time of the first error in a row."""
         return _Failure(error, self._clock.monotonic() if previous is None else previous.since)
 
-    def _fail(self, number: int, error: RequestError) -> None:
+    def _record_failure(self, number: int, error: RequestError) -> None:
+        """Record a partition's failed request, which ends its verification and makes its lag unknown."""
         state = self._partitions[number]
         state.failure = self._next_failure(state.failure, error)
         state.verified_epoch = state.high_watermark = None
 
     def _raise_losses(self) -> None:
+        """Raise one ProblemError for the losses that this round has found, if there are any."""
         if self._losses:
             stall = losses.stall_for(self._topic, self._losses)
             self._losses = []
             raise stall
 
-    async def _refresh(self) -> None:
-        """Read the metadata, and end the verifications that it outdates."""
+    async def _refresh_metadata(self) -> None:
+        """Read the topic's metadata, add new partitions, and end the verifications that are now outdated.
+
+        Raises RequestError, DivergedError, and ProblemError if the topic was deleted and created again.
+        """
         cluster = self._cluster
         await cluster.refresh([self._topic], bool)
         if self._topic in cluster.topic_errors:
@@ -240,10 +273,12 @@ class Follower:
                 f"{topic.id_text}; {NEW_TABLE}",
             )
         is_other_cluster = cluster.id != self._cluster_id
-        # Within one cluster, only a broker with stale metadata omits a partition.
+        # A partition can disappear only when the cluster is restored. Within one cluster, a missing partition means
+        # that the broker's metadata is stale, so the partition is kept.
         if is_other_cluster:
             self._drop_missing_partitions(topic.leaders)
-        # A new table begins with what the topic has. A partition that is added later must be complete.
+        # A new table begins at each partition's log start, which the verification looks up. A partition that is added
+        # later must be read from offset 0, so that deleted records are noticed as a loss.
         first_position = None if self.topic_id is None else Position(0)
         for number in topic.leaders:
             self._partitions.setdefault(number, _Partition(first_position))
@@ -266,6 +301,7 @@ class Follower:
     # -- verification ------------------------------------------------------------------------------------------------
 
     async def _verify_partitions(self) -> None:
+        """Verify all unverified partitions. Raises DivergedError, and ProblemError if records were lost."""
         keys = [
             (self._topic, number)
             for number, state in self._partitions.items()
@@ -280,12 +316,12 @@ class Follower:
             _, number = key
             readable = ranges[key]
             if isinstance(readable, RequestError):
-                self._fail(number, readable)
+                self._record_failure(number, readable)
                 return
             try:
                 is_continued = await self._verify(number, readable)
             except RequestError as error:
-                self._fail(number, error)
+                self._record_failure(number, error)
                 return
             if not is_continued:
                 diverged.append(number)
@@ -296,7 +332,12 @@ class Follower:
         self._raise_losses()
 
     async def _verify(self, number: int, readable: range) -> bool:
-        """Verify a partition, or note its loss. Return False if its log has diverged."""
+        """Compare a partition's log with its position, and return False if the log has diverged. Raises RequestError.
+
+        `readable` has the offsets that the leader can serve. If the position is below them, records were lost. The
+        position then skips them if the spec accepts that loss. Otherwise the loss is recorded and the partition stays
+        unverified, although the result is True.
+        """
         state = self._partitions[number]
         key = (self._topic, number)
         if state.position is None:
@@ -313,9 +354,7 @@ class Follower:
             if not losses.is_accepted(number, lost, self._spec.accepted_losses):
                 log_start = await self._log_start(number, readable)
                 self._losses.append(losses.before_log_start(number, lost, log_start))
-                return (
-                    True  # The log has not diverged, but the partition stays unverified and is not fetched.
-                )
+                return True
             state.position = state.position._replace(next_offset=lost.stop)
         state.verified_epoch = self._cluster.leader(key).epoch
         return True
@@ -359,7 +398,7 @@ class Follower:
         )
 
     async def _fetch_round(self) -> dict[int, Any]:
-        """Fetch from some leaders, and return each partition's row of the responses."""
+        """Fetch from some leaders concurrently, and return each partition's entry (its *row*) in the Fetch responses."""
         verified = [
             (self._topic, number)
             for number, state in self._partitions.items()
@@ -376,15 +415,16 @@ class Follower:
         return rows
 
     async def _fetch(self, broker: int, numbers: list[int], max_bytes: int) -> dict[int, Any]:
+        """Fetch partitions from one leader, and return their rows. A failure is recorded instead of raised."""
         positions = self.positions
         wanted = [self._fetch_position(number, positions[number].next_offset) for number in numbers]
-        lagging = [number for number in numbers if self._partitions[number].has_backlog]
+        lagging = [number for number in numbers if self._partitions[number].has_unfetched_records]
         wait_ms = _BACKLOG_WAIT_MS if lagging else 0
         try:
             rows = await reads.fetch(self._cluster, broker, wanted, max_bytes, wait_ms, committed=True)
         except RequestError as error:
             for number in numbers:
-                self._fail(number, error)
+                self._record_failure(number, error)
             return {}
         is_response_empty = not any(row.records or row.error_code for row in rows.values())
         if is_response_empty:
@@ -395,8 +435,12 @@ class Follower:
                 state.failure = self._next_failure(state.failure, no_records)
         return {number: rows[self._topic, number] for number in numbers if (self._topic, number) in rows}
 
-    async def _accept(self, number: int, row: Any, requested_ms: int) -> None:
-        """Add a partition's records to the backlog, or note why they must not be added. Raises RequestError."""
+    async def _add_to_backlog(self, number: int, row: Any, requested_ms: int) -> None:
+        """Add the records in a partition's Fetch response to the backlog. Raises RequestError.
+
+        If records are missing from the response, the loss is recorded instead. `requested_ms` is the time before the
+        fetch was sent. A partition that reaches its end has every tombstone that was written until then.
+        """
         check(self._cluster.side, row)
         state = self._partitions[number]
         assert state.position is not None, "only verified partitions are fetched"
@@ -413,14 +457,15 @@ class Follower:
                 self._losses.append(loss)
                 return
             state.position = self.backlog.add(slice_, state.position)
-        if not state.has_backlog:
+        if not state.has_unfetched_records:
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
-        if slice_.offsets or not state.has_backlog:
+        if slice_.offsets or not state.has_unfetched_records:
             state.failure = None
             # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             self._partitions[number] = self._partitions.pop(number)
 
     def _slice_of(self, number: int, offset: int, row: Any) -> Slice:
+        """Return a response's batches from `offset` on. Raises RequestError for damaged or deleted records."""
         data = row.records or b""
         try:
             offsets = covered_offsets(data, range(offset, reads.MAX_OFFSET))
@@ -435,6 +480,7 @@ class Follower:
         return Slice(number, data, offsets, aborts)
 
     async def _find_loss(self, slice_: Slice, position: Position, stable_end: int) -> losses.Loss | None:
+        """Return the first gap in a slice's offsets that is neither harmless compaction nor accepted by the spec."""
         for hole in losses.find_holes(slice_):
             if losses.is_accepted(slice_.partition, hole.offsets, self._spec.accepted_losses):
                 continue
@@ -446,13 +492,14 @@ class Follower:
         return None
 
     async def _watch_settings(self) -> None:
-        """Keep the settings fairly current. Only a hole makes them necessary, so a failure is no problem here."""
+        """Read the topic's settings periodically. Failures are ignored, because `_find_loss` reads them again."""
         if self._clock.monotonic() >= self._settings_due:
             self._settings_due = self._clock.monotonic() + _SETTINGS_INTERVAL_S
             with contextlib.suppress(RequestError):
                 await self._read_settings()
 
     async def _read_settings(self) -> Mapping[str, str]:
+        """Return the topic's settings, from the cache unless it is older than `_SETTINGS_AGE_S`. Raises RequestError."""
         now = self._clock.monotonic()
         if self._settings_read_at is None or now - self._settings_read_at > _SETTINGS_AGE_S:
             settings_by_topic = await calls.describe_settings(self._cluster, [self._topic])

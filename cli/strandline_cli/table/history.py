@@ -1,8 +1,12 @@
-"""Decides whether a partition's log still continues the records that a table has.
+"""Decides whether a partition's log still has the records that were copied to an Iceberg table.
 
-After a restore or an unclean election, a log can have other records at offsets that were already read, and a fetch at the
-next offset succeeds without a sign of it. The evidence and the verdict are those of a mirror. The table has only a digest
-of its last batch, though, and not the batch itself.
+After a restore or an unclean election, a log can have other records at offsets that were already read. A fetch at the
+next offset then succeeds without any sign of that. So the table's checkpoint keeps a *digest* of the last batch that
+was read: its offsets, leader epoch, record count and CRC. The log *continues* the table if it still has that batch.
+
+Retention or compaction may have removed or changed the batch, so the comparison can be inconclusive. The leader is then
+asked where the batch's leader epoch ends in the current log. A mirror has the same problem, so the final decision uses
+its rules (`strandline_cli.mirror.rules`).
 """
 
 from __future__ import annotations
@@ -19,7 +23,11 @@ from strandline_cli.table.checkpoint import BatchDigest, Position
 
 
 def compare(digest: BatchDigest, header: batch.BatchHeader | None) -> Comparison:
-    """Compare a digest with the log's first batch that reaches the digest's last offset."""
+    """Return whether the log still has the batch that a digest describes. UNKNOWN means that the batch proves nothing.
+
+    `header` is the log's first batch that reaches the digest's last offset, or None if that offset cannot be read.
+    """
+    # Retention or compaction has removed the batch at that offset.
     if header is None or header.base_offset > digest.last_offset:
         return Comparison.UNKNOWN
     if not digest.record_count or not header.record_count:
@@ -27,8 +35,10 @@ def compare(digest: BatchDigest, header: batch.BatchHeader | None) -> Comparison
     if (digest.base_offset, digest.last_offset) != (header.base_offset, header.last_offset):
         return Comparison.DIFFERENT
     if digest.crc == header.crc:
-        # A producer may have sent the same batch to a later leader, after other batches.
+        # Equal content in another epoch is no proof. A producer may have sent the batch again to a later leader, whose
+        # log has other batches before it.
         return Comparison.SAME if digest.leader_epoch == header.leader_epoch else Comparison.UNKNOWN
+    # The CRCs differ. Compaction explains that if it has removed records or has set the batch's delete horizon.
     is_cleaned = digest.record_count != header.record_count or header.has_delete_horizon
     return Comparison.UNKNOWN if is_cleaned else Comparison.DIFFERENT
 

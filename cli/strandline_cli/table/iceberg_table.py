@@ -1,4 +1,12 @@
-"""The Iceberg table of one Table: creates it, loads it, and checks that the writer may append to it."""
+"""Creates and loads the Iceberg table that a Table writes to, and checks that the writer may append to it.
+
+A *Table* is Strandline's resource that copies one topic into one Iceberg table. Other programs can change that table at
+any time, so every load repeats these checks:
+
+- The table's files are stored neither among the cluster's own objects nor, for a pod, on a local disk.
+- The table has the format version, the partitioning and the optional fields that the writer needs.
+- The table's checkpoint, which records the offsets that were copied, belongs to this Table and this topic.
+"""
 
 from __future__ import annotations
 
@@ -27,22 +35,27 @@ logger = logging.getLogger(__name__)
 
 FORMAT_VERSION: Final = 2
 DELETES_OLD_METADATA: Final = "write.metadata.delete-after-commit.enabled"
+# The properties of a new table. Each commit writes a metadata file, so only the latest ones are kept.
 _PROPERTIES: Final = {
     "format-version": str(FORMAT_VERSION),
     DELETES_OLD_METADATA: "true",
     "write.metadata.previous-versions-max": "10",
 }
 _FIRST_PARTITION_FIELD_ID: Final = 1000
+"""Iceberg numbers the fields of a partition spec from 1000."""
 
 
 class IcebergTable:
-    """The constructor and all methods block, and raise ProblemError."""
+    """An open catalog and the last loaded state of one table in it. The constructor creates a missing table.
+
+    The constructor and the methods block on I/O, and report failures as ProblemError.
+    """
 
     def __init__(self, spec: TableSpec, identity: TableIdentity, access: Access) -> None:
         self.name = spec.table
         self.failures = Failures()
         self.cleanup_failure: str | None = None
-        """Why the last deletion of unused files failed."""
+        """Why the last deletion of unused files failed, or None. The writer reports this as a warning."""
         self._spec = spec
         self._identity = identity
         self._reserved_location = access.reserved_location
@@ -56,7 +69,7 @@ class IcebergTable:
             on_failure.callback(self.close)
             self.loaded: Table = self._load_or_create()
             """The table as of the last load or commit."""
-            self.checkpoint: Checkpoint | None = self._inspect(self.loaded)
+            self.checkpoint: Checkpoint | None = self._check_and_read_checkpoint(self.loaded)
             """The checkpoint of `loaded`."""
             on_failure.pop_all()
 
@@ -67,7 +80,11 @@ class IcebergTable:
 
     @property
     def has_outdated_property(self) -> bool:
-        """Whether the table was rolled back, so that its property names records that it no longer has."""
+        """Whether the copy of the checkpoint in the table's properties differs from the current snapshot's.
+
+        A rollback changes the current snapshot but not the properties, which then claim records that the table no
+        longer has. The next commit corrects the property.
+        """
         return self.checkpoint is not None and self.metadata.properties.get(KEY) != self.checkpoint.to_json()
 
     def close(self) -> None:
@@ -83,7 +100,7 @@ class IcebergTable:
                 raise ProblemError(
                     TableReason.CHECKPOINT_LOST, f"{self.name} was dropped; the writer creates it again"
                 ) from None
-            self.loaded, self.checkpoint = loaded, self._inspect(loaded)
+            self.loaded, self.checkpoint = loaded, self._check_and_read_checkpoint(loaded)
 
     def delete_files(self, locations: Iterable[str]) -> None:
         """Delete files that no snapshot uses or can come to use. A failure only leaves orphans, so it is not raised."""
@@ -119,14 +136,18 @@ class IcebergTable:
         return self.catalog.load_table(self.name)
 
     def _create_namespace(self, namespace: tuple[str, ...]) -> None:
-        # A user who may create tables need not have the permission to create namespaces.
+        """Create a namespace unless it exists."""
+        # Look first, because a user who may create tables need not have the permission to create namespaces.
         try:
             self.catalog.load_namespace_properties(namespace)
         except NoSuchNamespaceError:
             self.catalog.create_namespace_if_not_exists(namespace)
 
-    def _inspect(self, table: Table) -> Checkpoint | None:
-        """Return the table's checkpoint, if this Table may append to it."""
+    def _check_and_read_checkpoint(self, table: Table) -> Checkpoint | None:
+        """Return the checkpoint, or None for a new table. Raises ProblemError if this Table may not append.
+
+        This also registers the storage credentials that came with the table, so that error messages hide them.
+        """
         self.failures.learn_secrets(table.io.properties)
         locations = table.location_provider()
         for location in (table.location(), locations.data_path, locations.metadata_path):
@@ -159,6 +180,7 @@ class IcebergTable:
         return checkpoint
 
     def _check_location(self, location: str) -> None:
+        """Raise ProblemError if a location is inside the one that the cluster uses for tiered storage."""
         if self._reserved_location and _as_prefix(location).startswith(_as_prefix(self._reserved_location)):
             raise ProblemError(
                 TableReason.WAREHOUSE_NOT_ALLOWED,

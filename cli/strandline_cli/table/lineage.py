@@ -1,7 +1,15 @@
-"""Finds the checkpoint in a table's metadata, which other engines may have changed. This module does no I/O.
+"""Finds the checkpoint in an Iceberg table's metadata, which other engines may have changed. This module does no I/O.
 
-A commit stores the checkpoint in its snapshot's summary and in a table property. After a rollback, only the summary is
-right. After a rewrite and an expiry, only the property is left.
+The *checkpoint* records up to which offsets the table has a topic's records. Each commit stores it twice, because each
+copy survives a different kind of maintenance:
+
+- In the summary of the commit's snapshot. When a user rolls the table back, the older snapshot brings its own
+  checkpoint with it, while the table's properties stay as they were.
+- In a table property. When an engine such as Spark rewrites the data files and then expires the writer's snapshots,
+  only this copy is left.
+
+`find_checkpoint` therefore searches from the current snapshot through its ancestors, and uses the property only if none
+of them has a checkpoint.
 """
 
 from __future__ import annotations
@@ -65,6 +73,7 @@ def find_checkpoint(name: str, metadata: TableMetadata) -> Checkpoint | None:
     stored_number = metadata.properties.get(SEQUENCE_KEY, "")
     if current is None or not stored_number.isdecimal():
         raise _checkpoint_lost(name)
+    # The property describes the snapshot with the stored number. An older current snapshot lacks some of its records.
     was_rolled_back = sequence_number(current) < int(stored_number)
     if was_rolled_back:
         raise _checkpoint_lost(name)
@@ -94,7 +103,10 @@ def _begins_history(snapshot: Snapshot) -> bool:
 
 
 def _appends_rows(snapshot: Snapshot) -> bool:
-    """Rewrites and deletions are allowed, so that users can merge files and erase rows."""
+    """Return whether a snapshot appends rows, which no checkpoint would account for.
+
+    Rewrites and deletions do not count, so that users can merge files and delete rows.
+    """
     is_append = snapshot.summary is not None and snapshot.summary.operation is Operation.APPEND
     return is_append and summary_value(snapshot, "added-records") not in (None, "0")
 

@@ -1,4 +1,15 @@
-"""Finds the offsets whose records a table would lack, and words the stall. This module does no I/O."""
+"""Finds the records that a Table's writer can no longer read, and builds the error for them. This module does no I/O.
+
+The writer never skips such a *loss* silently. It *stalls*: it stops and reports the offsets, until a user lists them in
+`spec.acceptedLosses`. There are three kinds of loss:
+
+- The offsets are below the first readable offset, for example because retention has deleted them.
+- A restore or a mirror has left the records out, and has written an empty batch in their place.
+- Compaction may have removed a tombstone before the writer read it, so a deleted key would stay in the table.
+
+The last two appear as *holes*, which are offsets without a record within a *slice* (the batches that one fetch returned
+for a partition). Most holes are no loss, because compaction also removes values that later records have replaced.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +25,7 @@ from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model.table import AcceptedLoss, TableReason
 
 _MAX_LISTED: Final = 20
+"""The most entries for `spec.acceptedLosses` that one message suggests."""
 
 
 class Hole(NamedTuple):
@@ -57,8 +69,13 @@ def judge_hole(
     now_ms: int,
     settings: Mapping[str, str],
 ) -> Loss | None:
-    """Return the loss that a hole may be, or None if it is harmless compaction. `settings` are the topic's."""
-    # A longer retention, or the end of compaction, does not bring back a tombstone that was removed before that change.
+    """Return the loss that a hole may be, or None if the hole is harmless compaction.
+
+    `position` is the partition's position before the hole, `stable_end` is its last stable offset, and `settings` are
+    the topic's current settings.
+    """
+    # Raising the retention or turning compaction off does not bring back a tombstone that is already removed. So the
+    # settings that the position has recorded are checked as well as the current ones.
     earlier_settings = {}
     if position.tombstone_retention_ms is not None:
         earlier_settings = {
@@ -71,6 +88,7 @@ def judge_hole(
             "were compacted while the table was further behind than delete.retention.ms, so the table may lack "
             "tombstones, and deleted keys may stay in it"
         )
+        # Any later hole may also hide a tombstone, so the loss extends to the end of the partition.
         offsets = range(hole.offsets.start, max(stable_end, hole.offsets.stop))
         return Loss(TableReason.TOMBSTONES_MAY_BE_MISSING, partition, offsets, cause)
     if hole.is_filler and "compact" not in settings.get("cleanup.policy", ""):
@@ -81,14 +99,22 @@ def judge_hole(
 
 
 def mark_complete(position: Position, now_ms: int, settings: Mapping[str, str]) -> Position:
-    """Return a position for which no tombstone is missing at this time. `settings` are empty if they are unknown."""
+    """Return the position with a record that the table lacked no tombstone at `now_ms`.
+
+    `judge_hole` measures from this time whether a tombstone may have expired unread. `settings` are the topic's, and
+    are empty if they are unknown.
+    """
     is_compacted = "compact" in settings.get("cleanup.policy", "")
     retention_ms = int(settings.get("delete.retention.ms", 0)) if is_compacted else None
     return position._replace(complete_ms=now_ms, tombstone_retention_ms=retention_ms)
 
 
 def before_log_start(partition: int, offsets: range, log_start: int) -> Loss:
-    """Return the loss of the offsets below the first readable one. `log_start` is from a successful fetch."""
+    """Return the loss of offsets that are below the first readable offset.
+
+    `log_start` is the true log start, from a Fetch response. If it is below the end of `offsets`, retention has not
+    deleted all of them. They are unreadable because objects are missing from the bucket, and may come back.
+    """
     cause = Cause.DELETED.value
     if log_start < offsets.stop:
         cause = "are unavailable, until their objects are restored in the cluster's bucket"
@@ -105,7 +131,10 @@ def is_accepted(partition: int, offsets: range, accepted: Iterable[AcceptedLoss]
 
 
 def stall_for(topic: str, losses: Sequence[Loss]) -> ProblemError:
-    """Return the stall for at least one loss, with the entries that accept them."""
+    """Return the error that stalls the writer for a non-empty list of losses.
+
+    Its message includes the entries that a user can paste into `spec.acceptedLosses` to continue.
+    """
     # A stall has one reason. Losses with another reason are found again later.
     same_reason = [loss for loss in losses if loss.reason is losses[0].reason]
     same_reason.sort(key=lambda loss: loss.partition)

@@ -1,6 +1,11 @@
-"""Derives a data file's column metrics from its Parquet footer. Engines use them to skip files.
+"""Derives the column metrics of an Iceberg data file from its Parquet footer.
 
-pyiceberg's own function converts each bound to a Python object, which fails for a timestamp after the year 9999.
+Iceberg stores the counts and the *bounds* (the smallest and the largest value) of each column next to each file's name.
+A query engine uses them to skip files that cannot match a filter. A missing bound only makes a query slower, but a
+wrong one would hide rows, so any metric that is in doubt is left out.
+
+pyiceberg has a function for this, but it converts each bound to a Python object, which fails for a timestamp after the
+year 9999.
 """
 
 from __future__ import annotations
@@ -17,6 +22,7 @@ _MAX_COLUMNS: Final = 100
 _MAX_TEXT_BYTES: Final = 40
 """A longer bound is left out, because it would make the manifests large."""
 _INTEGER_BYTES: Final = {"INT32": 4, "INT64": 8}
+"""The size of a serialized bound for each of Parquet's physical integer types."""
 
 
 class _Leaf(NamedTuple):
@@ -61,6 +67,7 @@ def _start_in_file(row_group: pq.RowGroupMetaData) -> int:
 
 
 def _leaves(fields: Iterable[pa.Field], *, is_repeated: bool = False) -> Iterator[_Leaf]:
+    """Yield the fields without children, depth first, which is the order of a Parquet file's columns."""
     for field in fields:
         children = [field.type.field(index) for index in range(field.type.num_fields)]
         if children:
@@ -70,7 +77,11 @@ def _leaves(fields: Iterable[pa.Field], *, is_repeated: bool = False) -> Iterato
 
 
 def _bounds(data_type: pa.DataType, statistics: list[pq.Statistics]) -> tuple[bytes, bytes] | None:
-    """Return the smallest and the largest value in Iceberg's serialization, for integers, times and short strings."""
+    """Return the smallest and the largest value in Iceberg's serialization, for integers, times and short strings.
+
+    `statistics` has an entry for each row group that has values. The result is None for other types, and if a row group
+    lacks its bounds.
+    """
     if not statistics or not all(entry.has_min_max for entry in statistics):
         return None
     is_integer = pa.types.is_integer(data_type) or pa.types.is_temporal(data_type)

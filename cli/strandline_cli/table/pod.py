@@ -1,9 +1,14 @@
 """The process in a Table's pod: it runs a writer with the current spec and Secrets, and reports to the Table's status.
 
-The writer blocks, so it runs in a thread. A changed spec or Secret stops it, which commits its rows, and starts another
-one. A report carries the time at which the writer gave its status, so the report of a writer that hangs becomes stale.
+The *writer* copies a topic into an Iceberg table. It blocks, so it runs in a thread, while the event loop polls the
+Table and the mounted Secrets. When either changes, the pod stops the writer, which commits its rows, and starts a new
+one.
 
-This module does not need the extra `iceberg`, so that a pod with the wrong image can say so.
+The pod also publishes the writer's latest *report* in the Table's status. A report has the time at which the writer
+produced it, not the time of publication. If the writer hangs, its report therefore becomes visibly stale.
+
+This module can be imported without the optional dependencies of the extra `iceberg`, so that a pod with the wrong image
+can report that.
 """
 
 from __future__ import annotations
@@ -37,6 +42,7 @@ from strandline_operator.kubernetes.worker_pod import volume_name
 logger = logging.getLogger(__name__)
 
 EXTRA_MISSING: Final = "ExtraMissing"
+"""The reason in the report of a pod whose image lacks the extra `iceberg`."""
 
 WriteTable = Callable[
     [TableSpec, TableIdentity, Access, threading.Event, Callable[[TableStatus], None]], object
@@ -53,9 +59,10 @@ class Connections:
     server: str | None = None
     """The cluster's address, if the Table has no Secret for it."""
     reserved_location: str | None = None
+    """The location of the cluster's tiered storage, under which no table may be stored."""
 
     def access(self, spec: TableSpec) -> Access:
-        """Return the access for a writer with this spec."""
+        """Return the means by which a writer with this spec reaches the cluster, the catalog and the registry."""
         registry = self.secrets / volume_name("values.schemaRegistry") / "registry.properties"
         return Access(
             source=self._source,
@@ -66,10 +73,10 @@ class Connections:
         )
 
     def digest(self) -> bytes:
-        """Return a value that changes whenever a key of a Secret does."""
+        """Return a hash of the mounted Secrets, which changes whenever one of their keys is added, changed or removed."""
         digest = hashlib.sha256()
         for path in sorted(self.secrets.glob("*/*")):
-            # The kubelet's own entries are directories, and a key may disappear at any time.
+            # Skip what cannot be read: the kubelet keeps its own directories here, and may remove a key at any time.
             with contextlib.suppress(OSError):
                 digest.update(hashlib.sha256(path.read_bytes()).digest() + bytes(path))
         return digest.digest()
@@ -134,11 +141,12 @@ class _Run:
             )
 
     def _observe(self, status: TableStatus) -> None:
+        """Turn the writer's status into the newest report. This runs in the writer's thread."""
         self._report = self._reporter.observe(status, self._now_ms())
 
 
 class TablePod:
-    """Serves the Table with one name and UID."""
+    """Runs writers for one Table until it is deleted. The UID tells it apart from a later Table of the same name."""
 
     def __init__(
         self,
@@ -187,6 +195,7 @@ class TablePod:
             await run.stop()
 
     async def _stall(self, table: Object, digest: bytes, reason: str, message: str) -> Object:
+        """Report why no writer can start, until the spec or a Secret changes. Return the current Table."""
         logger.error("%s", message)
         generation = table["metadata"]["generation"]
         return await self._report_until_change(
@@ -196,6 +205,10 @@ class TablePod:
     async def _report_until_change(
         self, table: Object, digest: bytes, current_report: Callable[[], dict[str, Any] | None]
     ) -> Object:
+        """Keep publishing `current_report` until the spec or a Secret changes, and return the current Table.
+
+        `digest` is the hash of the Secrets that the caller started with.
+        """
         while True:
             await asyncio.sleep(self._poll_s)
             current = await self._table.read() or table

@@ -2,6 +2,10 @@
 
 A lag is normal, because rows wait for the next commit. A Table is therefore ready unless its writer has a problem, or has
 had a lag and no commit for much longer than its commit interval.
+
+A report has the writer's counts and a list of *findings*, each with a reason, a message and a severity. The worst
+severity gives the report's phase: "Stalled" if a user must act, "Waiting" if the condition may pass by itself, and
+"Writing" if there are only notes.
 """
 
 from __future__ import annotations
@@ -14,10 +18,12 @@ from strandline_cluster.model.table import OpenTransaction, TableStatus
 from strandline_cluster.validation.quantity import format_time
 from strandline_cluster.workers import NOTE, STALLED, WAITING, finding
 
-# A commit is overdue after two intervals and this time.
+# A commit is overdue when rows have waited for two commit intervals plus this time.
 _COMMIT_GRACE_MS: Final = 60_000
-# Shorter transactions are normal, and would make the conditions change with every report.
+# An open transaction gets a finding after this time. Shorter ones are normal, and would make the Table's conditions
+# change with every report.
 _LONG_TRANSACTION_MS: Final = 60_000
+# The most open transactions that a report lists.
 _MAX_TRANSACTIONS: Final = 20
 
 
@@ -51,6 +57,7 @@ class Reporter:
         return report | {name: value for name, value in fields.items() if value is not None}
 
     def _track_waits(self, status: TableStatus, now_ms: int) -> None:
+        """Update since when rows have waited for a commit, and since when each transaction has been open."""
         has_committed = status.last_commit_ms != self._last_commit_ms
         if not status.lag:
             self._waiting_since_ms = None
@@ -65,6 +72,7 @@ class Reporter:
     def _findings(
         self, status: TableStatus, oldest_first: list[OpenTransaction], now_ms: int
     ) -> Iterator[dict[str, str]]:
+        """Yield what a user should know about the writer. `oldest_first` has the open transactions."""
         if status.problem is not None:
             reason, message = status.problem
             yield finding(reason, message, STALLED if reason.is_stall else WAITING)

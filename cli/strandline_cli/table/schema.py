@@ -2,6 +2,16 @@
 
 Fields are matched by name. A new field is added, a missing field stays and is null, and a type is widened where Iceberg
 allows that without rewriting a file. Every field is optional.
+
+To *unite* two types is to find one that holds the values of both. For example:
+
+    in the table          in the new rows          united
+    struct<id: int>       struct<id: long>         struct<id: long>
+    struct<id: int>       struct<name: string>     struct<id: int, name: string>
+    struct<id: int>       struct<id: string>       IncompatibleError
+
+`extend` unites the table's schema with the type of new rows, and `conform` then converts the rows to the result.
+Iceberg identifies a field by a numeric id that is never reused, so each added field takes the next id from `new_ids`.
 """
 
 from __future__ import annotations
@@ -18,6 +28,7 @@ from pyiceberg.types import IcebergType, NestedField
 from strandline_cli.export import rows
 
 _UINT64_DIGITS: Final = 20
+"""Iceberg has no unsigned types, so a uint64 is stored as a decimal with the digits of its largest value."""
 _PLACEHOLDER: Final = "_empty"
 """The only field of a record without fields. It is always null, and lets the record itself be null or not."""
 _PRIMITIVES: Final[dict[pa.DataType, IcebergType]] = {
@@ -36,6 +47,7 @@ _PRIMITIVES: Final[dict[pa.DataType, IcebergType]] = {
     pa.duration("ns"): types.LongType(),
 }
 _WIDENINGS: Final = ((types.IntegerType(), types.LongType()), (types.FloatType(), types.DoubleType()))
+"""The pairs (narrow, wide) for which Iceberg can change a column's type without rewriting its files."""
 
 
 class IncompatibleError(Exception):
@@ -63,7 +75,11 @@ def extend(columns: Schema, row_type: pa.StructType, last_field_id: int) -> Sche
 def _unite(
     existing: IcebergType | None, new: pa.DataType, path: str, new_ids: Iterator[int]
 ) -> IcebergType | None:
-    """Return the type for both. It is None while only nulls were seen, because Iceberg has no type for those."""
+    """Return the type that holds both the table's `existing` type and the `new` one. Raises IncompatibleError.
+
+    `existing` is None for a field that the table lacks. The result is None if such a field has only nulls, because
+    Iceberg has no type for those. `path` names the field in error messages.
+    """
     if pa.types.is_null(new):
         return existing
     if pa.types.is_struct(new) and isinstance(existing, types.StructType | None):
@@ -115,7 +131,7 @@ def _unite_struct(
     existing: types.StructType | None, new: pa.StructType, path: str, new_ids: Iterator[int]
 ) -> types.StructType | None:
     existing_fields = () if existing is None else existing.fields
-    # Most engines ignore the case of names.
+    # Most engines ignore the case of names, so they could not tell apart two fields that differ only in case.
     fields = {field.name.lower(): field for field in existing_fields}
     for new_field in new:
         name = new_field.name
@@ -136,6 +152,7 @@ def _unite_struct(
 
 
 def _primitive_for(data_type: pa.DataType) -> IcebergType | None:
+    """Return the Iceberg type for an Arrow type, or None if the type is nested or unsupported."""
     if isinstance(data_type, pa.JsonType):
         return types.StringType()
     if pa.types.is_decimal(data_type):
@@ -146,6 +163,7 @@ def _primitive_for(data_type: pa.DataType) -> IcebergType | None:
 
 
 def _wider(first: IcebergType, second: IcebergType) -> IcebergType | None:
+    """Return whichever of two types holds the values of both, or None if Iceberg cannot widen one to the other."""
     if isinstance(first, types.DecimalType) and isinstance(second, types.DecimalType):
         if first.scale != second.scale:
             return None

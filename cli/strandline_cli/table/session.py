@@ -1,10 +1,18 @@
-"""Writes from the table's checkpoint onwards, until a problem, a stop, or another writer's commit.
+"""The main loop of a Table's writer: it fetches records, writes them to data files, and commits the files.
 
-Records move through three stages, each with its positions:
+A *session* begins at the Iceberg table's checkpoint, which records the offsets that the table already has. It ends at a
+stop, at a problem, or when another program changes the checkpoint. Records move through three stages, and the session
+knows each partition's position in each stage:
 
-    fetched (the follower's)  ≥  written to data files (`_written`)  ≥  committed (the checkpoint's)
+    stage       the records are                     their positions are in
+    fetched     in the follower's backlog           `Follower.positions`
+    written     in uncommitted Parquet files        `Session._written`
+    committed   in the table                        the table's checkpoint
 
-Everything before the last stage is only in memory. So the writer can always drop a session and begin another one.
+Only the last stage is durable. After any failure, the writer can therefore drop the session and begin another one at
+the checkpoint.
+
+The *first end* is the end of the topic as the session first saw it. Reaching it means that the session has caught up.
 """
 
 from __future__ import annotations
@@ -35,13 +43,17 @@ from strandline_cluster.model.table import TableIdentity, TableProblem, TableRea
 logger = logging.getLogger(__name__)
 
 IDLE_PAUSE_S: Final = 0.5
+"""The pause after a fetch that left no records behind, and the first pause before a commit is retried."""
 REPORT_INTERVAL_S: Final = 2.0
 _MAX_RELOAD_INTERVAL_S: Final = 60.0
 """How soon an idle writer notices a rollback, or a catalog that has failed."""
 _OFFSETS_INTERVAL_S: Final = 3_600.0
-"""An idle writer repeats its group's offsets, so that they do not expire."""
+"""The writer commits its offsets to a consumer group too, so that alerts on lag cover the table. An idle writer repeats
+them at this interval, so that they do not expire."""
 _MAX_COMMIT_PAUSE_S: Final = 15.0
+"""The pause between the retries of a commit doubles up to this limit."""
 _CHUNK_BYTES: Final = 8 << 20
+"""The backlog is converted to rows in chunks of about this size, which limits the memory."""
 
 
 class Job(NamedTuple):
@@ -51,8 +63,11 @@ class Job(NamedTuple):
     identity: TableIdentity
     clock: Clock
     stop: threading.Event
+    """Set by another thread to make the writer commit its rows and return."""
     report: Callable[[TableStatus], None]
+    """Receives each new status."""
     is_once: bool
+    """Whether to return at the topic's current end or at the first problem, instead of following the topic."""
 
 
 class SupersededError(Exception):
@@ -83,8 +98,9 @@ class Session:
         self._decoder = decoder
         self._problem = problem
         self._written: dict[int, Position] = {}
-        """The positions that differ from the follower's start positions."""
+        """How far each partition is written to data files. A partition that is absent is still at its start position."""
         self._offsets_warning: str | None = None
+        """Why the last commit of the consumer group's offsets failed, or None."""
         self._interval_s = self._spec.commit_interval_ms / 1000
         # These are times on the monotonic clock.
         now = self._clock.monotonic()
@@ -94,6 +110,7 @@ class Session:
         self._begin_files()
 
     def _begin_files(self) -> None:
+        """Start empty data files for the next commit, based on the table's current checkpoint and schema."""
         self._base = Base(self._table.checkpoint, self._table.metadata)
         self._converter = Converter(self._spec, self._decoder, self._table.metadata)
         self._files = DataFiles(self._table)
@@ -163,11 +180,16 @@ class Session:
             self._write_backlog()
 
     def _is_status_known(self) -> bool:
+        """Return whether the status is worth reporting. At the start of a session, the lag is still unknown."""
         status = self.status()
         return status.lag is not None or status.problem is not None or self._follower.has_reached_first_end
 
     def _poll(self) -> bool:
-        """Fetch once. Before a stall, commit what was fetched, because the topic may no longer have it."""
+        """Fetch once, and return whether more records are ready.
+
+        If the fetch finds lost or replaced records, the earlier records are committed before the error is raised,
+        because the topic may no longer have them.
+        """
         try:
             return self._source.poll()
         except DivergedError as divergence:
@@ -178,6 +200,7 @@ class Session:
             raise
 
     def _do_periodic_work(self) -> None:
+        """Check that the table's checkpoint is unchanged, and repeat the group's offsets, each when it is due."""
         if self._clock.monotonic() >= self._reload_due:
             self._reload_due = self._clock.monotonic() + min(self._interval_s, _MAX_RELOAD_INTERVAL_S)
             self._table.reload()
@@ -211,6 +234,7 @@ class Session:
         self._written = self._follower.positions
 
     def _write_chunk(self, raw_rows: pa.RecordBatch, backlog: Backlog) -> None:
+        """Convert raw rows and write them to the data files. Commits when they are full, and before a stall."""
         try:
             rows = self._converter.convert(raw_rows)
         except ProblemError as error:
@@ -254,7 +278,7 @@ class Session:
             error_rows=self._files.error_rows + (base.error_rows if base else 0),
             committed_ms=self._clock.now_ms(),
         )
-        self._complete(Commit(self._table, self._base, self._converter.columns, files, checkpoint))
+        self._commit_with_retries(Commit(self._table, self._base, self._converter.columns, files, checkpoint))
         logger.info(
             "committed %d rows to %s, %d with errors",
             self._files.rows,
@@ -264,7 +288,7 @@ class Session:
         self._begin_files()
         self._commit_offsets()
 
-    def _complete(self, commit: Commit) -> None:
+    def _commit_with_retries(self, commit: Commit) -> None:
         """Repeat a commit until its outcome is known. Raises SupersededError, and ProblemError if the writer gives up."""
         pause_s = IDLE_PAUSE_S
         failure: ProblemError | None = None
@@ -290,6 +314,8 @@ class Session:
             if outcome is Outcome.ABANDONED:
                 failure = commit.last_refusal or failure
                 is_table_unchanged = self._table.checkpoint == self._base.checkpoint
+                # If the checkpoint is unchanged, no other writer is the cause, so the failure is what a user needs to
+                # see.
                 if failure is not None and is_table_unchanged:
                     raise failure
                 raise SupersededError

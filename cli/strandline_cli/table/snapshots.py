@@ -1,8 +1,18 @@
-"""Writes the manifests and the manifest list of a snapshot that appends data files.
+"""Writes the metadata files of an Iceberg snapshot that appends data files.
 
-Each commit adds a manifest, and each manifest list repeats all manifests. So manifests are merged in tiers: 16 with fewer
-than 16 files become one, 16 of those become one, and 16 of those become a final one. A file's entry is thus rewritten three
-times at most, and the list grows by one manifest for every 4,096 files.
+A snapshot has one *manifest list*, which names all its *manifests*, and each manifest names data files. `stage_append`
+writes these files, but the snapshot becomes a part of the table only when the caller commits it.
+
+Each commit adds a manifest, so the list would grow with every commit. To prevent that, small manifests are merged. They
+are sorted into *tiers* by their number of data files, and when a tier has 16 manifests, a commit merges them into one:
+
+    tier   data files in each manifest
+    1      fewer than 16
+    2      16 to 255
+    3      256 to 4,095
+
+A manifest with more files is never merged again. A file's entry is thus rewritten three times at most, and the list
+grows by one manifest for every 4,096 files.
 """
 
 from __future__ import annotations
@@ -29,6 +39,7 @@ from pyiceberg.table.snapshots import Operation, Snapshot, Summary, update_snaps
 
 _FORMAT_VERSION: Final = 2
 _MERGE_COUNT: Final = 16
+"""A tier is full when it has this many manifests."""
 _TIER_LIMITS: Final = (16, 256, 4_096)
 """The manifests of each tier have fewer files than this."""
 _MAX_MERGED_MANIFEST_BYTES: Final = 1 << 20
@@ -52,8 +63,13 @@ def read_manifests(table: Table, snapshot: Snapshot) -> list[ManifestFile]:
 def stage_append(
     table: Table, columns: Schema, files: Sequence[DataFile], summary: Mapping[str, str], now_ms: int
 ) -> StagedSnapshot:
-    """Write a child of the table's current snapshot that adds the files, which may be none."""
+    """Write a child of the table's current snapshot that adds the files, which may be none.
+
+    `summary` has additional entries for the snapshot's summary. The caller must commit the snapshot, or delete its
+    `metadata_files`.
+    """
     parent = table.current_snapshot()
+    # A snapshot id is a random, positive number that fits a signed 64-bit integer.
     snapshot_id = secrets.randbits(62) + 1
     parent_id = None if parent is None else parent.snapshot_id
     written: list[ManifestFile] = []
@@ -121,7 +137,11 @@ def _new_manifest(table: Table, columns: Schema, snapshot_id: int) -> ManifestWr
 
 
 def _choose_merge(manifests: Sequence[ManifestFile], spec_id: int) -> list[ManifestFile]:
-    """Return the manifests of the lowest full tier, or none."""
+    """Return the manifests to merge, which come from the lowest full tier. The list is empty if no tier is full.
+
+    Manifests of delete files or of another partition spec cannot share a manifest with the writer's, so they are
+    skipped.
+    """
     tiers: dict[int, list[ManifestFile]] = {limit: [] for limit in _TIER_LIMITS}
     for manifest in manifests:
         is_ordinary = manifest.content == ManifestContent.DATA and manifest.partition_spec_id == spec_id
@@ -139,6 +159,7 @@ def _choose_merge(manifests: Sequence[ManifestFile], spec_id: int) -> list[Manif
 
 
 def _summarize(files: Sequence[DataFile], extra: Mapping[str, str], parent: Snapshot | None) -> Summary:
+    """Return the summary of the new snapshot, whose totals continue those of its parent."""
     added = {
         "added-data-files": str(len(files)),
         "added-records": str(sum(file.record_count for file in files)),

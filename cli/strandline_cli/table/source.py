@@ -1,4 +1,9 @@
-"""The writer's blocking connection to the cluster. Decoding and commits happen between requests, outside the event loop."""
+"""Gives a Table's writer blocking access to the topic that it copies.
+
+The writer is synchronous, because the Iceberg and Arrow libraries block, but the Kafka client is asynchronous. `Source`
+owns a private event loop and runs it only for the duration of each call. Decoding and commits happen between the calls,
+so they never delay a request that is in flight.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,11 @@ _COORDINATOR_MOVED: Final = (ErrorCode.NOT_COORDINATOR, ErrorCode.NETWORK_EXCEPT
 
 
 async def commit_group_offsets(cluster: Cluster, spec: TableSpec, offsets: Mapping[int, int]) -> str | None:
-    """Commit the offsets of the table's group. Return a warning if that fails."""
+    """Commit the table's offsets to its consumer group. Return a warning if that fails, and otherwise None.
+
+    The writer never resumes from these offsets, because the table has its own checkpoint. They exist so that tools
+    which monitor consumer lag also cover the table.
+    """
     committed = {(spec.topic, partition): calls.Committed(offset) for partition, offset in offsets.items()}
     try:
         try:
@@ -51,7 +60,7 @@ async def commit_group_offsets(cluster: Cluster, spec: TableSpec, offsets: Mappi
 
 
 class Source:
-    """Runs a follower from a checkpoint."""
+    """The connections to the cluster, and the `Follower` that reads the topic from a checkpoint."""
 
     def __init__(self, spec: TableSpec, access: Access, clock: Clock, checkpoint: Checkpoint | None) -> None:
         self._spec = spec
@@ -59,7 +68,8 @@ class Source:
         self._connections = Connections(
             "cluster", access.source, LocalNetwork(), clock, random.SystemRandom()
         )
-        # Only a mirror's target may be sent offset commits.
+        # The client is borrowed from the mirror, which may commit offsets only to its target. This cluster is the
+        # table's source, but it must count as a target to receive the group's offsets.
         self._cluster = Cluster(Side.TARGET, self._connections)
         self.follower = Follower(self._cluster, clock, spec, checkpoint)
 
@@ -73,7 +83,7 @@ class Source:
             self._runner.run(close_connections())
 
     def poll(self) -> bool:
-        """See `Follower.poll`."""
+        """Fetch once into the follower's backlog, and return whether more records are ready. See `Follower.poll`."""
         return self._runner.run(self.follower.poll())
 
     def commit_offsets(self, offsets: Mapping[int, int]) -> str | None:
@@ -81,7 +91,11 @@ class Source:
         return self._runner.run(commit_group_offsets(self._cluster, self._spec, offsets))
 
     def explain(self, divergence: DivergedError, metadata: TableMetadata) -> ProblemError:
-        """Return the stall for a divergence, with the last snapshot that the topic still continues."""
+        """Return the error for a topic that has lost or replaced records which the table contains.
+
+        A user can continue by rolling the table back. This method therefore queries the cluster for the newest snapshot
+        whose records the topic still has, and names it in the message.
+        """
         spec = self._spec
         try:
             snapshot = self._last_agreeing_snapshot(metadata)
@@ -103,6 +117,8 @@ class Source:
         )
 
     def _last_agreeing_snapshot(self, metadata: TableMetadata) -> Snapshot | None:
+        """Return the newest of the writer's snapshots whose checkpoint the logs still continue. Raises RequestError."""
+
         def agrees(snapshot: Snapshot) -> bool:
             checkpoint = lineage.parse(self._spec.table, lineage.summary_value(snapshot, KEY) or "")
             return self._runner.run(self.follower.agrees_with(checkpoint))

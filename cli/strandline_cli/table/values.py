@@ -1,7 +1,14 @@
-"""Decodes the values of a topic whose schemas may change at any time.
+"""Decodes the values of a topic for a Table's writer, although their schemas may change at any time.
 
-An export fixes one type before its first row. A table cannot, so the records of each schema are decoded to that schema's
-own type, and the converter then extends the table for each of them.
+An export to a file chooses one type before its first row. A table cannot do that, because it follows the topic
+indefinitely. So the records of each schema are decoded to that schema's own type, and are returned as a *group*: the
+numbers of the rows, with their values and errors. The converter then extends the table for each group.
+
+The spec selects one of three ways to decode: with the schemas in a registry, as JSON with declared columns, or in a
+plain format. A *shape* is the decoder's description of the type that it should produce.
+
+A record that cannot be decoded becomes a row with an error, and stays that way in the table. If the registry is at
+fault and not the record, the decoder therefore raises an exception, so that the writer retries later.
 """
 
 from __future__ import annotations
@@ -31,6 +38,7 @@ from strandline_cluster.model.table import TableReason, TableSpec
 
 _MAX_CACHED_SHAPES: Final = 1_000
 _DENIAL: Final = "the registry denies access"
+"""The beginning of a row's error if the registry has denied the lookup of its schema."""
 _PRIMITIVES: Final = {
     "boolean": pa.bool_(),
     "int": pa.int32(),
@@ -59,17 +67,23 @@ def arrow_type(declared: column_types.ColumnType) -> pa.DataType:
 
 
 class ValueDecoder:
-    """Its methods block. It connects to the registry and starts its worker process on first use."""
+    """Decodes columns of record values. Its methods block.
+
+    Schemas are applied in a worker process. The decoder starts that process and connects to the registry on first use.
+    """
 
     def __init__(self, spec: TableSpec, registry_properties: Path | None) -> None:
         self._values = spec.values
         self._subject = f"{spec.topic}-value"
         self._registry_properties = registry_properties
         self._declared = None if spec.values.columns is None else shape_of(arrow_type(spec.values.columns))
+        """The shape of `spec.values.columns`, or None if the spec declares no columns."""
         self._worker = ColumnWorker()
         self._catalog: Catalog | None = None
+        """The schemas that were looked up in the registry. This is unrelated to the Iceberg catalog."""
         self._first_shapes: dict[int, Shape] = {}
-        """By schema id. Only a Protobuf schema can have further messages."""
+        """The shape of each schema, by id. For a Protobuf schema with several messages, it is that of the first
+        message."""
 
     def close(self) -> None:
         """Stop the worker process."""
@@ -97,13 +111,14 @@ class ValueDecoder:
         if not len(data):
             return DecodedColumn.without_errors(pa.nulls(0, shapes.arrow_type(shape)))
         values, errors = _within_limits(data, lambda part: self._worker.decode_json(part, shape, shape))
+        # The worker's error advises passing a schema, but a Table's user declares columns in the spec instead.
         advice = "declare it in spec.values.columns"
         return DecodedColumn(values, pc.replace_substring(errors, "pass a schema that has it", advice))
 
     # -- with a registry ---------------------------------------------------------------------------------------------
 
     def _decode_registered(self, column: pa.Array, *, is_first: bool) -> Iterator[Group]:
-        by_schema, rejected = self._group(column, is_first=is_first)
+        by_schema, rejected = self._group_by_schema(column, is_first=is_first)
         yield Group(rejected.rows, DecodedColumn(pa.nulls(len(rejected.rows)), rejected.reasons))
         for schema, rows, data in by_schema:
             for positions, (values, errors) in self._decode_schema(schema, data):
@@ -111,13 +126,14 @@ class ValueDecoder:
                 errors = pc.binary_join_element_wise(f"schema {schema.id} cannot decode it", errors, ": ")
                 yield Group(rows.take(positions), DecodedColumn(values, errors))
 
-    def _group(self, column: pa.Array, *, is_first: bool) -> tuple[list[SchemaRows], Rejected]:
+    def _group_by_schema(self, column: pa.Array, *, is_first: bool) -> tuple[list[SchemaRows], Rejected]:
         """Split the rows by their schemas. Raises SchemaError if the registry, and not the records, may be at fault."""
         if self._catalog is not None:
             by_schema, rejected = self._catalog.group(column)
             if not _count_ids(column.take(rejected.rows)):
                 return by_schema, rejected
-        # A catalog remembers failed lookups and limits their number, but an unknown id may have been registered since.
+        # This is the first call, or some schema ids are unknown. A `Catalog` remembers failed lookups and limits their
+        # number, but an id may have been registered since. A new `Catalog` looks the ids up again.
         assert self._values.registry_url is not None
         registry = open_registry(self._values.registry_url, self._registry_properties)
         self._catalog = Catalog(registry, self._subject)
@@ -132,6 +148,8 @@ class ValueDecoder:
         """Raise SchemaError if a registry that lacks the subject is probably the wrong one, or denies access.
 
         The rejected records would otherwise be committed as errors, although they may be valid.
+
+        `has_known_ids` is whether the registry knew the schema of any record. `is_first` is as in `decode`.
         """
         for reason in rejected.reasons.unique().to_pylist():
             if reason.startswith(_DENIAL):
@@ -139,6 +157,8 @@ class ValueDecoder:
         unknown_id_count = _count_ids(column.take(rejected.rows))
         if has_known_ids or unknown_id_count == 0:
             return
+        # Nothing was ever decoded, and most rejected records look as if they have a schema id. That suggests a wrong
+        # URL.
         if is_first and unknown_id_count > len(rejected.rows) / 2:
             raise SchemaError(
                 f"{registry.url} has neither {self._subject} nor the records' schemas; check the URL"
@@ -213,7 +233,10 @@ def _select(group: Group, mask: pa.Array) -> Group:
 
 
 def _within_limits(data: pa.Array, decode: Callable[[pa.Array], DecodedColumn]) -> DecodedColumn:
-    """Decode a column, however many of its records exceed the worker's limits. A single record never raises LimitError."""
+    """Decode a column, and split it in halves for as long as it exceeds the worker's limits.
+
+    Raises LimitError only if a single record exceeds them.
+    """
     try:
         return decode(data)
     except LimitError:

@@ -1,4 +1,9 @@
-"""The entry point of a Table's writer. It runs one session after another, and waits after each problem."""
+"""The entry point of a Table's writer, which copies a topic into an Iceberg table.
+
+The work is done in *sessions*. A session opens new connections, continues from the checkpoint that is stored in the
+table, and ends at the first problem that it cannot handle. This module then reports the problem, waits, and starts the
+next session. Recovery from every failure is thus the same as a restart.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,7 @@ from strandline_cluster.model.table import TableIdentity, TableSpec, TableStatus
 logger = logging.getLogger(__name__)
 
 FIRST_PAUSE_S: Final = 1.0
+"""The pause after a session that ended with a problem. It doubles with each further one, up to `MAX_PAUSE_S`."""
 MAX_PAUSE_S: Final = 30.0
 
 
@@ -66,6 +72,7 @@ class _Writer:
         self._pause_s = FIRST_PAUSE_S
 
     def run(self) -> TableStatus:
+        """Run sessions until the writer is stopped or, with `once`, is finished. Return the last status."""
         while not self._job.stop.is_set():
             try:
                 self._run_session()
@@ -118,7 +125,7 @@ class _Writer:
             self._report(self._status)
 
     def _publish(self, status: TableStatus) -> None:
-        """Report a status, and log what has changed since the previous one."""
+        """Report a status, and log what has changed. A status without a problem also resets the pause."""
         previous, self._status = self._status, status
         if status.problem is None:
             self._pause_s = FIRST_PAUSE_S
