@@ -1,10 +1,15 @@
 """Ends the transactions that a mirror has left open in a promoted topic (design section 6.8).
 
-No coordinator of this cluster knows them. Their producer ids have `MIRRORED_PRODUCER_BIT`, so every new leader finds them
-without stored state.
+A mirror copies a topic from another cluster. *Promoting* the topic stops the copying and lets local producers write. A
+copied transaction that is open at that moment would block `read_committed` consumers forever, because its coordinator
+is in the other cluster. The partition's leader therefore writes the commit or abort marker itself. Copied producer ids
+have `MIRRORED_PRODUCER_BIT`, so every new leader finds these transactions without stored state.
 
-A transaction that began after the bucket's end is aborted. One that began earlier already has an outcome for readers of
-the bucket, although this log has lost its marker. It gets the same outcome here, which requires a read from the bucket.
+The outcome depends on whether the transaction's first record was uploaded to the bucket (tiered storage):
+
+- If it was not, no consumer has seen the transaction as committed, and the leader aborts it.
+- If it was, the transaction already has an outcome for readers of the bucket, although this log has lost the marker.
+  The leader reads that outcome from the bucket and repeats it, so that all consumers see the same records.
 """
 
 from __future__ import annotations
@@ -37,24 +42,28 @@ class Promotions:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        # An ordered set of the partitions that `retry` must visit. A partition leaves it once it has no open copied
+        # transaction, or once this broker no longer leads it.
         self._pending: dict[Partition, None] = {}
 
     def note_leader(self, partition: Partition) -> None:
         """End the copied transactions of a promoted partition, now or in a later `retry`."""
         self._pending[partition] = None
-        self._end_unuploaded(partition)
+        self._abort_local_transactions(partition)
 
     async def retry(self) -> None:
         """End the transactions that had to wait for the leader's log, the disk or the bucket."""
         for partition in list(self._pending):
-            uploaded_end = self._end_unuploaded(partition)
+            uploaded_end = self._abort_local_transactions(partition)
             if uploaded_end is not None:
-                await self._end_uploaded(partition, uploaded_end)
+                await self._end_uploaded_transactions(partition, uploaded_end)
 
-    def _end_unuploaded(self, partition: Partition) -> int | None:
-        """Abort the transactions that began after the bucket's end.
+    def _abort_local_transactions(self, partition: Partition) -> int | None:
+        """Abort the copied transactions that have no record in the bucket. Drop a finished partition from `_pending`.
 
-        Returns the bucket's end if earlier transactions remain for `_end_uploaded`, and None otherwise.
+        If older transactions remain, return the bucket's end offset, which the caller passes to
+        `_end_uploaded_transactions`. None means that nothing more can be done now, because the partition is either
+        finished or must wait for a retry.
         """
         if partition.alignment is Alignment.LOG:
             return None  # the log may still be replaced, so the partition stays pending
@@ -75,15 +84,17 @@ class Promotions:
         oldest = entries[0]
         return uploaded_end if oldest.txn_first_offset < uploaded_end else None
 
-    async def _end_uploaded(self, partition: Partition, uploaded_end: int) -> None:
+    async def _end_uploaded_transactions(self, partition: Partition, uploaded_end: int) -> None:
         """Give the transactions that began before the bucket's end their outcome in the bucket (design section 7.3)."""
         assert partition.tier is not None, "the partition has records in the bucket"
         leadership = partition.leadership
         try:
-            listed = await partition.tier.loaded().aborted_transactions(uploaded_end - 1)
+            aborted_in_bucket = await partition.tier.loaded().aborted_transactions(uploaded_end - 1)
             if partition.leadership is not leadership:
                 return  # the leader epoch has ended during the read
-            aborted = {entry.producer_id for entry in listed if entry.last_offset >= uploaded_end}
+            # Only a transaction whose marker lies beyond the uploaded records can be one that is still open here. The
+            # bucket lists only aborts, so a transaction that it does not list was committed.
+            aborted = {entry.producer_id for entry in aborted_in_bucket if entry.last_offset >= uploaded_end}
             for entry in uncoordinated.mirrored_transactions(partition):
                 if entry.txn_first_offset < uploaded_end:
                     committed = entry.producer_id not in aborted

@@ -1,8 +1,11 @@
 """Counts the records that a consumer has yet to receive, for the lag of consumer groups.
 
-The distance between two offsets overstates that number. It includes transaction markers, aborted records and offsets that
-compaction has removed, and a consumer that has read everything may never commit past them. A count reads a limited number
-of batch headers on the leader, and never decodes records.
+The distance between two offsets overstates that number. It includes transaction markers, aborted records and offsets
+that compaction has removed. For example, if offsets 0 to 2 are a committed transaction and offset 3 is its marker, a
+consumer that has read everything may commit offset 3. The log ends at 4, so the consumer would seem to lag forever.
+
+The partition's leader therefore adds up the record counts in the batch headers, without decoding any record. A count
+reads a limited number of headers, so its result also says at which offset it stopped.
 """
 
 from __future__ import annotations
@@ -26,15 +29,18 @@ if TYPE_CHECKING:
     from strandline_broker.replica.tier import PartitionTier
     from strandline_broker.wire.batch import BatchHeader
 
-_BATCHES_PER_ROUND: Final = 20_000
+_SHARED_BATCH_BUDGET: Final = 20_000
+"""The number of batch headers that the counts for one request or one lag measurement share. See `batch_limit`."""
 _MAX_BATCHES: Final = 2_000
+"""The most batch headers that a single count reads."""
 _MAX_PLAIN_BATCHES: Final = 16
 """After this many batches in a row without a transaction, the rest of an uncompacted log is assumed to have none."""
 _MAX_REMOTE_OFFSETS: Final = 1_000
 """The bucket is read only for a consumer that is at most this far before the local log."""
 _REMOTE_BYTES: Final = 256 << 10
+"""The size of the single read with which a count examines records in the bucket."""
 _COLD_BYTES: Final = 1 << 20
-"""After this many bytes, a count ends at the first batch that is not in the page cache."""
+"""Once a count has covered this many bytes, it stops at a batch outside the page cache instead of waiting for the disk."""
 
 
 class RecordCount(NamedTuple):
@@ -46,17 +52,22 @@ class RecordCount(NamedTuple):
 
 def batch_limit(count: int) -> int:
     """Return the batch limit for each of `count` calls of `count_records`, which share a fixed amount of work."""
-    return min(max(_BATCHES_PER_ROUND // max(count, 1), 2), _MAX_BATCHES)
+    return min(max(_SHARED_BATCH_BUDGET // max(count, 1), 2), _MAX_BATCHES)
 
 
 async def count_records(
     log: Log, tier: PartitionTier | None, start: int, stable_offset: int, max_batches: int
 ) -> RecordCount:
-    """Count from `start` towards the last stable offset, in at most `max_batches` batches. Raises KafkaError."""
+    """Count the records that a `read_committed` consumer receives from `start` on, up to the last stable offset.
+
+    The count may stop early, at the latest after `max_batches` batches, so the caller must check `RecordCount.end`.
+    `tier` gives access to records that are only in the bucket. With None, only the local log is read. Raises
+    KafkaError.
+    """
     try:
         if tier is not None and tier.holds(start):
             if log.start_offset - start > _MAX_REMOTE_OFFSETS:
-                return RecordCount(0, start)
+                return RecordCount(0, start)  # no offset was examined
             return await _count_remote(tier.loaded(), start, max_batches)
         return await log.when_cached(lambda: _count_local(log, start, stable_offset, max_batches))
     except (CorruptBatch, DecodeError, OSError, RemoteError) as error:
@@ -87,6 +98,7 @@ async def _count_remote(remote: RemoteLog, start: int, max_batches: int) -> Reco
 
 
 def _count_local(log: Log, start: int, stable_offset: int, max_batches: int) -> RecordCount:
+    """Count in the local log. Raises ColdRead if the caller must first load headers from the disk."""
     if start >= stable_offset:
         return RecordCount(0, start)
     headers: list[BatchHeader] = []
@@ -121,13 +133,13 @@ def _visible_records(
     headers: Iterable[BatchHeader], start: int, aborted: Sequence[AbortedTransaction]
 ) -> int:
     """Count the records from `start` on in these batches, except for markers and aborted records."""
-    # Each producer's aborted transactions, the oldest last.
-    pending: dict[int, list[AbortedTransaction]] = defaultdict(list)
+    # Each producer's aborted transactions, with the oldest last, so that the loop can pop those that it has passed.
+    aborts_by_producer: dict[int, list[AbortedTransaction]] = defaultdict(list)
     for transaction in reversed(aborted):
-        pending[transaction.producer_id].append(transaction)
+        aborts_by_producer[transaction.producer_id].append(transaction)
     records = 0
     for header in headers:
-        aborts = pending[header.producer_id]
+        aborts = aborts_by_producer[header.producer_id]
         while aborts and aborts[-1].last_offset < header.base_offset:
             aborts.pop()  # that transaction ended before this batch
         if header.is_control:

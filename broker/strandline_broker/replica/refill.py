@@ -1,17 +1,22 @@
-"""Repairs a compacted log from its copy in the bucket, which was cleaned at other times (design section 6.7).
+"""Repairs a compacted log from its copy in the bucket (design section 6.7).
 
-The bucket's batches cannot simply replace the damaged ones. They may contain a value whose tombstone this log has removed,
-or lack a tombstone whose value this log still has. A *refill* therefore replaces a whole prefix of the log. The prefix
-includes the damage and reaches `removed_below`, so the rest of the log lacks no tombstone or marker:
+`replica.repair` uses this when the leader is the only in-sync replica, and the bucket's batches do not fit over the
+damaged bytes. That happens because the cleaner has compacted the two copies at different times.
+
+Replacing only the damaged batches would be unsafe. For example, the bucket may still have a key's value, while this log
+has already removed the later tombstone of that key. The deleted key would then reappear. Conversely, the bucket may
+lack a tombstone whose value this log still has.
+
+A *refill* therefore replaces a whole prefix of the log. The prefix includes the damage, and extends at least to
+`removed_below`, the offset below which the cleaner may have removed tombstones and transaction markers. The part that
+is kept thus still has all of its tombstones and markers:
 
     log start              damage      removed below
         |--------- from the bucket ---------|---- kept ----|
 
-`removed_below` is the offset below which the cleaner may have removed tombstones and markers.
-
-The partition keeps serving. All replacements are written first, and then swapped in together, also across a crash. A mix
-of old and new segments could have a value without its tombstone, or aborted records without their marker. The whole log
-then counts as dirty.
+The partition keeps serving during a refill. All new segments are written first, and then swapped in together, even if
+the broker crashes in between. A mix of old and new segments could have a value without its tombstone, or aborted
+records without their marker. Afterwards, the cleaner treats the whole log as not yet compacted.
 """
 
 from __future__ import annotations
@@ -47,7 +52,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _MAX_SEGMENT_BYTES: Final = (1 << 31) - 1
+"""The size limit of a new segment. The bucket's copy may be less compacted, and thus larger, than the old segment."""
 _WRITER_FILES: Final = 16
+"""The capacity of the file cache that each `_SegmentWriter` has for itself."""
 
 
 class Refill(SegmentSwap):
@@ -59,7 +66,9 @@ class Refill(SegmentSwap):
         self._source = source
         self._executor = executor
         self._bucket_end = remote.end_offset
-        # By the offset of the marker, until that marker is copied. The marker's own object may not list the transaction.
+        # The aborted transactions whose marker is not copied yet, by the marker's offset. The index entry of an abort is
+        # written with its marker, but the bucket object with the marker may not list the transaction. The writers of all
+        # segments therefore share this dictionary.
         self._pending_aborts: dict[int, AbortedTransaction] = {}
 
     async def run(self) -> bool:
@@ -95,6 +104,7 @@ class Refill(SegmentSwap):
         return True
 
     async def _replace(self, segments: list[Segment]) -> None:
+        """Write a replacement for each segment, and swap them all in. Replacements that stay unused are removed."""
         log = self.log
         replacements: list[Segment] = []
         try:
@@ -104,7 +114,7 @@ class Refill(SegmentSwap):
                 new.size = await self._write(old)
                 new.next_offset = old.next_offset
             replaced_end = min(segments[-1].next_offset, self._bucket_end)
-            await self._in_thread(partial(self._record_history, replaced_end))
+            await self._in_thread(partial(self._reset_compaction_state, replaced_end))
             self._raise_if_aborted()
             await drive(self._swap(segments, replacements, log.compaction.count_removal), self._executor)
             log.sync_soon()
@@ -116,10 +126,11 @@ class Refill(SegmentSwap):
                 log.changes.add(partial(remove_files, log, paths), background=True)
 
     async def _in_thread(self, job: Callable[[], T]) -> T:
+        """Run a blocking job in the executor. Raises CleaningAborted instead if the refill was aborted."""
         self._raise_if_aborted()
         return await asyncio.get_running_loop().run_in_executor(self._executor, job)
 
-    def _record_history(self, end_offset: int) -> None:
+    def _reset_compaction_state(self, end_offset: int) -> None:
         """Record that the prefix may have been cleaned in any way, as after a download. Blocks. Raises DiskError."""
         log, bucket_end = self.log, self._remote.end_offset
         log.compaction.prepare_cleaning(bucket_end, end_offset, self._is_aborted)
@@ -150,6 +161,8 @@ class Refill(SegmentSwap):
         if isinstance(batches, Missing):
             error_type = RemoteCorrupt if batches is Missing.NO_COPY else RemoteUnavailable
             raise error_type(f"offset {offset} cannot be read from the bucket")
+        # The batches and the list of aborts must come from the same object, which may have been replaced between the
+        # reads.
         aborted_afterwards = await self._remote.aborted_transactions(offset)
         if aborted != aborted_afterwards:
             raise RemoteUnavailable(f"the object of offset {offset} was replaced during the repair")

@@ -1,4 +1,8 @@
-"""The interfaces through which a partition reads its remote tier, and their errors.
+"""The interfaces through which a partition reads its records in the bucket, and the errors of such reads.
+
+With tiered storage, the leader uploads a partition's records to an object store, the *bucket*. Each *segment object*
+there contains a range of offsets, and the partition's *manifest* lists these objects. The replication code knows
+neither format. It reads records through `RemoteLog`, and a new replica gets its initial state through `TierBootstrap`.
 
 The production implementations build on `strandline_tiered`, and tests substitute simpler ones. A `RemoteLog` does its own
 chunking and caching (design section 7.4). No method blocks the event loop, but each may be as slow as the bucket.
@@ -34,9 +38,11 @@ class RemoteGone(RemoteCorrupt):
 
 
 class RemoteLost(RemoteGone):
-    """A bucket listing has confirmed that the records are lost and that this leader has no successor.
+    """The records are permanently lost.
 
-    `is_first` means that no earlier record is readable, for example because a lifecycle rule deleted the oldest objects.
+    A listing of the bucket has confirmed that their object is gone, and that no later leader exists which could have
+    deleted it. `is_first` means that no earlier record is readable either, for example because a lifecycle rule deleted
+    the oldest objects. Consumers can then be treated as if the records had expired.
     """
 
     def __init__(self, message: str, *, is_first: bool) -> None:
@@ -93,12 +99,18 @@ class RemoteLog(Protocol):
 
 
 class TailState(NamedTuple):
-    """The state that a replica needs about the records before its start offset."""
+    """What a new replica must know about the records that it does not copy.
+
+    A new replica copies only the tail of the log, and leaves the earlier records to the bucket. It still needs their
+    leader epochs to detect a diverging log, and their producer state to detect duplicates once it leads.
+    """
 
     epochs: Sequence[tuple[int, int]]
-    """(leader epoch, start offset), ascending; all below that offset."""
+    """Pairs of a leader epoch and its first offset, in ascending order. All of them begin before the replica's start
+    offset.
+    """
     producers: Sequence[ProducerEntry]
-    """The producers' state at that offset."""
+    """The producers' state at the replica's start offset."""
 
 
 class TierBootstrap(Protocol):

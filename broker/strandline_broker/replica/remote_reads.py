@@ -1,4 +1,7 @@
-"""Reads tiered records from the bucket for consumers. Reads are limited, shared between fetches, and cached briefly.
+"""Reads tiered records from the bucket for consumers.
+
+A read from the bucket can take longer than a Fetch request may wait. Each read therefore runs as a task of its own,
+which outlives the fetch that started it. Fetches for the same records share one read, and its result is cached briefly:
 
     requested ──▶ queued ──▶ reading ──finished──▶ cached ──fetched or evicted──▶ dropped
                                 └──failed──▶ dropped; the next fetch retries
@@ -45,9 +48,11 @@ MAX_WAITING = 1000
 MAX_PER_FETCH = 16
 """Most reads that one fetch, and therefore one connection, may start."""
 MAX_READ_BYTES = 4 << 20
+"""The most bytes that one read requests, even if the fetch allows more."""
 MAX_CACHED_BYTES = 32 << 20
 CACHE_TTL_S = 10.0
 FAILURE_TIMEOUT_S = 30.0
+"""How long reads must fail without interruption before clients get an error instead of an empty response."""
 
 
 class _Key(NamedTuple):
@@ -85,6 +90,7 @@ class RemoteRead:
         """The monotonic time at which the result was cached."""
         self.task: asyncio.Task[None] | None = None
         self.waiters: dict[RemoteWaiter, None] = {}
+        """An ordered set of the fetches to wake when the read has finished."""
 
 
 class RemoteReads:
@@ -104,7 +110,7 @@ class RemoteReads:
         self._slots = asyncio.Semaphore(concurrency)
         self._max_open = concurrency + max_waiting
         self._max_cached_bytes = max_cached_bytes
-        # The queued and running reads, and the sum of their `max_bytes`.
+        # The *open* reads, which are queued or running, and the sum of their `max_bytes`.
         self._open: dict[_Key, RemoteRead] = {}
         self._open_bytes = 0
         # The finished reads, oldest first.
@@ -127,10 +133,15 @@ class RemoteReads:
         return self._clock.monotonic() - self._failing_since > FAILURE_TIMEOUT_S
 
     def has_room(self, max_bytes: int) -> bool:
-        """Whether a further result fits beside the cached and expected ones. A quarter is left for fetches' first reads."""
+        """Return whether one more result of `max_bytes` fits beside the cached results and those of the open reads.
+
+        A fetch may always start its first read, and checks this before it starts further ones. Only three quarters of
+        the cache count as room here, so that the rest remains for the first reads of other fetches.
+        """
         expected_bytes = self._cached_bytes + self._open_bytes + min(max_bytes, MAX_READ_BYTES)
         excess_bytes = expected_bytes - self._max_cached_bytes * 3 // 4
-        # Expired results do not count. Only a new result drops them, so they could otherwise prevent their own removal.
+        # Expired results are evicted only when a new result arrives. If they counted as used space, they could prevent
+        # the very reads that would evict them, so their size is subtracted. The oldest results come first.
         for read in self._cached.values():
             if excess_bytes <= 0 or self._clock.monotonic() - read.ended_at <= CACHE_TTL_S:
                 break
@@ -168,6 +179,11 @@ class RemoteReads:
             self._finish(read)
 
     async def _run(self, read: RemoteRead, remote: RemoteLog) -> None:
+        """Perform one read, cache its result and wake the waiting fetches.
+
+        An error that clients must see is cached like records. After any other failure, such as an unreachable bucket,
+        the read is dropped, so that the next fetch starts a new one.
+        """
         partition, offset, max_bytes = read.key
         try:
             async with self._slots:
@@ -176,7 +192,7 @@ class RemoteReads:
                 data = await remote.read(offset, max_bytes)
                 aborted = await remote.aborted_transactions(offset)
         except NotRemote as error:
-            self._failing_since = None
+            self._failing_since = None  # an absent offset is no failure of the bucket
             read.error = self._error_for_absent_offset(read.key, remote, error)
         except RemoteLost as error:
             # The archiver has already logged the loss.
@@ -248,7 +264,12 @@ class RemoteReads:
             self._drop(oldest)
 
     def _counted_bytes(self, read: RemoteRead) -> int:
-        """Count a very large batch as three quarters of the cache, so that small reads cannot always evict it."""
+        """Return the size with which a result counts against the cache's limit.
+
+        A single batch can be larger than the whole cache. At its real size, the next small result would always evict
+        it, possibly before its consumer has fetched it. A result therefore counts as at most three quarters of the
+        cache.
+        """
         return min(len(read.data or b""), self._max_cached_bytes * 3 // 4)
 
     def _drop(self, read: RemoteRead) -> None:

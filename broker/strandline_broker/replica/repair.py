@@ -1,5 +1,12 @@
 """Repairs the damaged ranges of this broker's replicas, and reports what it cannot repair (design section 6.7).
 
+A *damaged range* is a part of a segment file whose batches fail verification. A log tells `Repairs` when it suspects or
+finds such damage. `Repairs` then looks for a good copy of the batches in the *sources*, which are the other replicas
+and the bucket. Writing that copy over the damaged bytes is a *patch*.
+
+Damage can also affect the producer state, which a log derives by *replaying* its batches. A range that a replay had to
+skip is a *replay gap*, so the log is replayed again after the repair. A range passes through these states:
+
     suspected ──verified──▶ damaged ──repaired, truncated or deleted──▶ intact
                                └──the leader finds no good copy──▶ reported as lost, and still retried
 
@@ -75,6 +82,7 @@ logger = logging.getLogger(__name__)
 
 RETRY_FIRST_S: Final = 0.5
 RETRY_MAX_S: Final = 30.0
+"""The delay between two attempts to repair a log starts at `RETRY_FIRST_S`, and doubles up to this limit."""
 WAITING_RETRY_MAX_S: Final = 1.0
 """Replaces `RETRY_MAX_S` while clients wait for a copy to appear, because such an attempt reads little."""
 ATTEMPTS_UNTIL_LOST: Final = 4
@@ -84,6 +92,7 @@ RECHECK_S: Final = 10.0
 REFILL_RETRY_S: Final = 600.0
 """The delay after a refill has failed for a lasting reason, because each attempt may download the whole log."""
 _MAX_SUSPECTED: Final = 1000
+"""The most segments that wait for verification. Further suspicions are ignored while the queue is full."""
 
 
 @dataclass(slots=True)
@@ -140,13 +149,17 @@ class Repairs(DamageWatcher):
         self._connect = connect
         self._executor = executor
         self._loop = asyncio.get_running_loop()
+        # Set whenever new work arrives. Only `run` clears it, before it looks for work, so no wake-up is lost.
         self._wake = asyncio.Event()
         # Segments by their log and base offset, with the earliest time of their next verification.
         self._suspected: dict[tuple[Log, int], float] = {}
         # The segments that were verified within the last `RECHECK_S`, with the time of that verification.
         self._verified_at: dict[tuple[Log, int], float] = {}
+        # The logs that need a repair. A log stays here until it is intact or no longer belongs to a partition.
         self._damaged: dict[Log, _Attempts] = {}
         self._repeated_reads = RepeatedReads(executor, self._wake.set)
+        # Decides whether a partition waits for the repair of its replay gaps, or continues with incomplete producer
+        # state.
         self._gap_waits = GapWaits(view, problems)
 
     def read_again(self, log: Log, offset: int) -> None:
@@ -266,7 +279,11 @@ class Repairs(DamageWatcher):
         return [source.name for source in sources if source.is_unavailable]
 
     def _sources(self, partition: Partition) -> list[Source]:
-        """Return the other replicas, in-sync ones first. A follower reaches the bucket through its leader."""
+        """Return the sources of a good copy in the order in which to try them.
+
+        In-sync replicas come first, and the other replicas follow. On a leader, the bucket comes last. A follower does
+        not list the bucket, because it reaches the bucket through its leader.
+        """
         broker_ids: list[int] = []
         stored = self._state_of(partition)
         if stored is not None:
@@ -282,10 +299,10 @@ class Repairs(DamageWatcher):
 
     def _state_of(self, partition: Partition) -> _StoredState | None:
         topic = self._view.visible_or_hidden(UUID(bytes=partition.topic_id))
-        slice_ = topic.partition_set(partition.index) if topic is not None else None
-        if slice_ is None:
+        partition_set = topic.partition_set(partition.index) if topic is not None else None
+        if partition_set is None:
             return None
-        return _StoredState(slice_, slice_.partition(partition.index))
+        return _StoredState(partition_set, partition_set.partition(partition.index))
 
     async def _repair_range(
         self,
@@ -297,6 +314,8 @@ class Repairs(DamageWatcher):
     ) -> None:
         """Take the first step of the module's table that applies. Raises OSError, KafkaError."""
         log, size = partition.log, damaged.end - damaged.start
+        # Only consecutive failures count, so the count is removed here and stored again if this attempt finds no copy
+        # either.
         failures = attempts.without_copy.pop(damaged, 0)
         data = b""  # no batches fit a range that is empty or too large for memory
         if 0 < size <= MAX_BATCH_BYTES:
@@ -404,6 +423,8 @@ class Repairs(DamageWatcher):
         remote = partition.tier.remote if partition.tier is not None else None
         if remote is None or log.failed or self._loop.time() < attempts.refill_at:
             return
+        # Collect these offsets now, because a successful refill clears the damage. The producer state is replayed from
+        # there.
         replayed_offsets = [other.first_offset for segment, other in log.damage if segment.was_replayed]
         try:
             is_repaired = await Refill(log, remote, bucket, self._executor).run()
@@ -420,10 +441,14 @@ class Repairs(DamageWatcher):
                 self._replay(log, min(replayed_offsets))
 
     async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
-        """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""
+        """Discard this replica's log, so that replication copies it again from the leader.
+
+        Discarding also removes the intact records. It therefore happens only after an in-sync replica has proved to
+        have a good copy of the whole log, and after this replica has left the ISR.
+        """
         log = partition.log
         for source in sources:
-            if self._without_own_replica(partition, source.broker_id) is None:
+            if self._state_without_own_replica(partition, source.broker_id) is None:
                 continue  # the source is not in sync, or this replica must keep its log for now
             end_offset = max(partition.high_watermark, damaged.end_offset)
             is_complete = await has_whole_log(source, log.start_offset, end_offset)
@@ -435,34 +460,44 @@ class Repairs(DamageWatcher):
                 self.repaired(log, f"{damaged.records} by copying the partition again")
             return
 
-    def _without_own_replica(self, partition: Partition, source_id: int) -> _StoredState | None:
-        """Return the state in which this replica is not eligible, or None if it must keep its log for now.
+    def _state_without_own_replica(self, partition: Partition, source_id: int) -> _StoredState | None:
+        """Return the state to store before this replica discards its log, or None if it must keep the log for now.
 
-        A follower waits for a full ISR, so that one replica is copied at a time. The new epoch fences the fetches that
-        still report the old log.
+        In the returned state, this replica is in neither the ISR nor the ELR (eligible leader replicas), so it cannot
+        be elected with an empty log. The state's new epoch fences delayed fetches that still report the old log.
+
+        The log is kept if the partition has no leader, or if `source_id`, the broker with the good copy, is not in
+        sync. An in-sync follower also waits until all replicas are in the ISR, so that only one replica is copied at a
+        time.
         """
         stored = self._state_of(partition)
         if stored is None:
             return None
-        slice_, state = stored
+        partition_set, state = stored
         if source_id not in state.isr_ids or state.leader < 0:
             return None
         is_in_sync_follower = state.leader != self._broker_id and self._broker_id in state.isr_ids
         if is_in_sync_follower and len(state.isr) != len(state.replicas):
             return None
-        return _StoredState(slice_, disqualify(state, self._broker_id, min_isr=slice_.min_insync_replicas))
+        return _StoredState(
+            partition_set, disqualify(state, self._broker_id, min_isr=partition_set.min_insync_replicas)
+        )
 
     async def _leave_isr(self, partition: Partition, source_id: int) -> bool:
-        """Return whether the store has confirmed that this replica is in neither the ISR nor the ELR."""
-        change = self._without_own_replica(partition, source_id)
+        """Remove this replica from the ISR and the ELR. Return whether the cluster store has confirmed that."""
+        change = self._state_without_own_replica(partition, source_id)
         if change is None:
             return False
-        slice_, state = change
-        patch = patch_partitions(slice_, {partition.index: state})
+        partition_set, state = change
+        patch = patch_partitions(partition_set, {partition.index: state})
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await self._store.patch_if(
-                    PARTITION_SET, slice_.name, uid=slice_.uid, tests=patch.tests, operations=patch.operations
+                    PARTITION_SET,
+                    partition_set.name,
+                    uid=partition_set.uid,
+                    tests=patch.tests,
+                    operations=patch.operations,
                 )
         except (StoreError, TimeoutError) as error:
             logger.warning("%r: cannot leave the ISR for a repair: %r", partition, error)

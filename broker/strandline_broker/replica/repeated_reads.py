@@ -1,8 +1,12 @@
 """Finds the damage that a consumer has met, without waiting for the next scrub (design section 6.7).
 
-A Fetch response is sent with `sendfile`, so only the client sees a wrong checksum, and the protocol cannot report it.
-Such a client keeps fetching the same offset, after a pause or a restart. The broker therefore verifies the batches at an
-offset that is fetched repeatedly. Healthy consumer groups also repeat each other's fetches, so these checks are paced.
+The *scrub* is the periodic verification of all logs. Between two scrubs, the broker can send a damaged batch without
+noticing, because `sendfile` passes the bytes from the file straight to the socket. Only the client sees the wrong
+checksum, and the Kafka protocol has no way to report it. The client is stuck, and keeps fetching the same offset.
+
+The broker takes such repeats as a hint. It counts them for each offset, and verifies the batches at the offset with the
+most repeats. Healthy consumer groups also fetch the same offsets as each other, so most hints are false. The broker
+therefore runs at most one check per `CHECK_INTERVAL_S`.
 """
 
 from __future__ import annotations
@@ -25,15 +29,23 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 REPEAT_AFTER_S: Final = 1.0
-"""An earlier fetch of the same offset is no repeat, because all consumers at the log end fetch within moments."""
+"""The time that must pass before another fetch of the same offset counts as a repeat.
+
+All consumers at the log end fetch the same offset within moments of each other, which is no sign of damage.
+"""
 CHECK_INTERVAL_S: Final = 0.5
 _CHECKED_BYTES: Final = 1 << 20
 """The default of `max.partition.fetch.bytes`. A check covers the batches that begin within this size."""
 _MAX_TRACKED: Final = 16_384
+"""The most offsets to remember. At this limit all are forgotten, and a stuck consumer soon adds its offset again."""
 
 
 class RepeatedReads:
-    """The recently fetched offsets of one broker. `wake` is called when `due_at` is no longer None."""
+    """The recently fetched offsets of one broker.
+
+    This class has no task of its own. It calls `wake` when it has an offset to check, and its owner then calls
+    `check_if_due` at the time `due_at`.
+    """
 
     def __init__(self, executor: Executor, wake: Callable[[], None]) -> None:
         self._executor = executor

@@ -1,7 +1,11 @@
 """Remembers which replicas replace those of a lost volume and have not been in sync yet.
 
-The cluster state does not distinguish such a replica from one that returns after a restart, and only the former waits for
-room (`replica.copy_room`). Without this record, a restart would let a waiting copy fill the volume.
+A broker that has lost its volume must copy all of its replicas again. Each such copy is a *replacement*, and waits
+until the new volume has enough free space for it (`replica.copy_room`). A replica that merely catches up after a
+restart does not wait.
+
+The cluster state shows both kinds alike, as replicas outside the ISR. The broker therefore lists its replacements in a
+file on the volume. Without that file, a restart would end their wait, and the copies could fill the volume.
 """
 
 from __future__ import annotations
@@ -40,6 +44,7 @@ class Replacements:
             logger.warning(
                 "cannot read %s, so its replicas do not wait for room: %r", REPLACEMENTS_FILE, error
             )
+        # The set as it was last loaded or written. `add` and `retain` change only the memory, until `save` is called.
         self._saved = frozenset(self._partitions)
 
     def __contains__(self, partition: PartitionId) -> bool:
@@ -72,7 +77,7 @@ class Replacements:
 
 
 def encode(partitions: Iterable[PartitionId]) -> bytes:
-    """Return the content of the file."""
+    """Return the content of the file: JSON with the partition indexes of each topic id, protected by a checksum."""
     topics: dict[str, list[int]] = {}
     for topic_id, index in sorted(partitions):
         topics.setdefault(str(topic_id), []).append(index)

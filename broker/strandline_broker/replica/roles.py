@@ -1,7 +1,18 @@
 """Chooses the role of a local replica. This module is pure: `ReplicaManager` gathers the facts and acts on the choice.
 
 The cluster state names a partition's leader, but a replica cannot always do what the state says. Its log may be newer
-than the state, or may lack records on which other brokers rely. The first row that applies decides:
+than the state, or may lack records on which other brokers rely. Such a replica must not lead, because its followers
+would truncate acknowledged records to match it.
+
+The table uses these terms:
+
+- An *incarnation* is one run of the broker process. A restart begins a new one.
+- A log is *overruled* if the cluster store was restored from a backup, and the recovery chose another history than the
+  one that this log followed (`rollback.histories`).
+- A log is *proven* once it has caught up with a leader, or once all other ISR members have reported that their
+  logs are no longer than it is.
+
+The first row that applies decides:
 
 | condition | role | the replica |
 |---|---|---|
@@ -46,7 +57,7 @@ class RoleFacts(NamedTuple):
     lacks_reported_records: bool
     """Whether the log has failed, and lacks records that this process had reported to other brokers."""
     is_log_lost: bool
-    """Whether the log ended below its recovery point when it was opened."""
+    """Whether the log, when it was opened, ended below its recovery point, the offset up to which it had been synced."""
     is_named_leader: bool
     """Whether the state names this broker as the leader, in any incarnation."""
     was_deleted: bool

@@ -1,5 +1,10 @@
 """Remembers which offsets of a partition consumers have passed over after OFFSET_OUT_OF_RANGE.
 
+If retention deletes records before a consumer has read them, the consumer's fetch fails, and it resumes at a later
+offset. Its commits do not show this, because they look the same as if it had read everything. Only the leader sees the
+failed fetch, so the leader records two ranges. The *skip* reaches from the failed fetch to the log start. The *jump*
+reaches from there to the consumer's next fetch, which is its *resumption*:
+
     fetch offset                 log start                      the consumer's next fetch
     ─────┼───────────────────────────┼──────────────────────────────────────┼────────────
               skip: deleted records       jump: records that still exist
@@ -16,7 +21,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 MAX_SKIPS: Final = 64
-"""Skips kept per partition. Coordinators request them within seconds of a commit, so the oldest are dropped."""
+"""The most skips to keep per partition. Coordinators request a skip within seconds of a commit, so old ones can go."""
 SHARED_RESUMPTION_S: Final = 60.0
 """How long a consumer's resumption also applies to others. By then, its own group has usually committed."""
 
@@ -39,7 +44,11 @@ class Skips:
         self._resumptions: dict[int, _Resumption] = {}
 
     def add(self, fetch_offset: int, log_start: int, now: float) -> None:
-        """Note a fetch below the log start."""
+        """Record the skip of a consumer that has fetched below the log start, at the monotonic time `now`.
+
+        If an earlier consumer resumed from the same offset more than `SHARED_RESUMPTION_S` ago, its resumption is
+        forgotten, so that the new consumer's own jump can be recorded.
+        """
         self._ends.pop(fetch_offset, None)  # so that the skip moves to the end of the order
         self._ends[fetch_offset] = log_start
         earlier = self._resumptions.get(fetch_offset)

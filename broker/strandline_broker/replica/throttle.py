@@ -23,18 +23,25 @@ LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"
 
 BURST_S = 1.0
+"""How many seconds of unused rate a throttle can save up for a burst."""
 MAX_WAIT_S = 1.0
 """A throttled replica retries after at most this long, because the rate may have been raised."""
 IN_SYNC_DEBT_S = 10.0
-"""How long the bytes of in-sync replicas can delay other replicas. They never wait, so their debt needs a limit."""
-_PARSED_LISTS = 1024
-_EVERY = "*"
+"""The most debt that in-sync replicas can cause, in seconds at the configured rate.
+
+Their bytes count toward the limit, but they never wait. Without this limit, fast producers would build up an ever
+larger debt, which would block the other replicas long after the producers have slowed down.
+"""
+_MAX_CACHED_LISTS = 1024
+_ALL_REPLICAS = "*"
 
 
 class TokenBucket:
     """A token bucket of bytes, refilled at `rate` bytes per second. A rate of None means no limit.
 
-    The size of a transfer is known only afterwards, so the bucket may go into debt. Transfers wait until it is repaid.
+    The size of a transfer is known only afterwards. The caller therefore transfers whenever `wait_s` returns 0, and
+    then calls `spend`. That can make the balance negative, which is a *debt*. For example, at 1 MB/s, a transfer of 3
+    MB from a bucket with 1 MB leaves a debt of 2 MB, so the next transfer waits for two seconds.
     """
 
     __slots__ = ("_burst_s", "_refilled_at", "_tokens", "rate")
@@ -86,6 +93,7 @@ class TokenBucket:
         if max_debt_s is None:
             self._tokens -= byte_count
             return
+        # The bytes that can still be deducted before the debt reaches its limit.
         credit = self._tokens + max_debt_s * self.rate
         if credit > 0:
             self._tokens -= min(byte_count, credit)
@@ -109,7 +117,7 @@ class ThrottledReplicas(NamedTuple):
         return self.every or (partition, broker_id) in self.named
 
 
-@lru_cache(maxsize=_PARSED_LISTS)
+@lru_cache(maxsize=_MAX_CACHED_LISTS)
 def parse_throttled_replicas(text: str) -> ThrottledReplicas:
     """Parse `*` or `partition:broker,...`. Invalid items, which can only have bypassed the admin API, are ignored."""
     named = set()
@@ -117,7 +125,7 @@ def parse_throttled_replicas(text: str) -> ThrottledReplicas:
         index, _, broker_id = item.strip().partition(":")
         if index.isdecimal() and broker_id.isdecimal():
             named.add(Replica(int(index), int(broker_id)))
-    return ThrottledReplicas(text.strip() == _EVERY, frozenset(named))
+    return ThrottledReplicas(text.strip() == _ALL_REPLICAS, frozenset(named))
 
 
 class ReplicationThrottle:

@@ -1,14 +1,23 @@
-"""The role-dependent state of a partition's remote tier.
+"""Tracks which records of a partition are in the bucket, and which of them a replica may delete from its volume.
 
-`Log.tier` stores the two offsets that every replica needs. A leader learns the bucket's contents only from the manifest
-that it loads after its claim (design section 7.3). Until then `remote` is None, and requests that need it get a retriable
-error instead of a wrong log start offset or OFFSET_OUT_OF_RANGE. A follower relies on its leader's fetch responses.
+With tiered storage, the leader uploads records to the bucket and lists the uploaded objects in a *manifest*. Replicas
+may then *offload* these records, which means deleting their local copies. Three offsets divide the log:
 
     log start              local log start         tiered through              log end
         |── only in the bucket ──|──── in both places ────|── must stay on the volume ──|
 
-The *manifest* lists the partition's objects in the bucket. A *hold* is a range of offsets that the bucket has lost, so
-every replica keeps its local copy of them.
+Every replica stores the log start and the tiered-through offset in `Log.tier`. `PartitionTier` adds what depends on the
+replica's role:
+
+- A new leader first claims the partition in the bucket, and then loads the manifest (design section 7.3). Until then
+  `remote` is None, and requests that need it get a retriable error instead of a wrong log start offset or
+  OFFSET_OUT_OF_RANGE.
+- A follower learns the offsets from its leader's fetch responses. A follower that is new or far behind does not copy
+  the uploaded records. It *restarts* its log at a later offset, which the leader chooses (`has_moved`).
+
+The *deletion guard* protects the last copy of a record. Replicas offload records only after the leader has checked
+their objects. If the bucket has lost a range of offsets, the leader declares a *hold* on that range, and every replica
+keeps its local copy.
 """
 
 from __future__ import annotations
@@ -29,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class Renewal(NamedTuple):
-    """Why a leader needs another epoch: see `transitions.renew_epoch`."""
+    """A leader's request to be elected again in a higher leader epoch. `transitions.renew_epoch` makes that change."""
 
     above: int
     """The new leader epoch must be higher than this one."""
@@ -84,7 +93,9 @@ class PartitionTier:
         self.on_log_start_requested: Callable[[], None] | None = None
         """While leading: called when `wanted_log_start` increases."""
         self.start: TierStart | None = None
-        """While leading: the start offset and state for new replicas. If None, they read the state from the bucket."""
+        """While leading: the start offset and state for new replicas. If None, new replicas read the state from the
+        bucket.
+        """
         self.on_new_replica: Callable[[], bool] | None = None
         """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
         self.removal_limit: Callable[[], int] | None = None
@@ -122,7 +133,7 @@ class PartitionTier:
         return self._bounds.tiered_through
 
     def holds(self, offset: int) -> bool:
-        """Return whether `offset` is available only in the bucket."""
+        """Return whether `offset` is available only in the bucket. This is unrelated to the deletion guard's holds."""
         return self._bounds.log_start <= offset < self._log.start_offset
 
     @property
@@ -196,9 +207,13 @@ class PartitionTier:
         return self.follower_update._replace(start=self.start)
 
     def has_moved(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool = False) -> bool:
-        """Return whether a follower must restart its log, because its offset is not local or it can skip tiered records.
+        """On the leader, return whether a follower must discard its log and restart it at a later offset.
 
-        `is_added` means that a reassignment is adding the follower. Until the start offset is ready, this raises
+        That is necessary if the leader has offloaded the records at `fetch_offset`. It is also worthwhile if the
+        follower can skip many records that are in the bucket. A negative `last_fetched_epoch` means that the follower
+        knows no leader epoch. `is_added` means that a reassignment is adding the follower.
+
+        This may call `on_new_replica` to have a start offset prepared. Until that offset is ready, this raises
         KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
         """
         log = self._log
@@ -288,9 +303,10 @@ class PartitionTier:
 
     @property
     def wanted_check(self) -> int:
-        """The offset up to which the leader must check objects so that replicas can delete their copies, or 0.
+        """The offset up to which the leader must check the bucket's objects, or 0 if no check is needed.
 
-        It includes the records that only followers still have.
+        Replicas offload only checked records. The offset also covers the records that the leader has already offloaded,
+        because followers may still be waiting to delete their copies.
         """
         bounds = self._bounds
         deleted_here_through = min(self._log.start_offset, bounds.tiered_through)
@@ -352,9 +368,11 @@ class PartitionTier:
                 self.on_log_start_requested()
 
     def freeze(self, last_stable_offset: int) -> None:
-        """Keep every record that a restore point may need until `unfreeze` (design section 7.8).
+        """Keep every record that a restore point may need, until `unfreeze` (design section 7.8).
 
-        Requests for a log start are deferred, and no record from `last_stable_offset` on supersedes an earlier one.
+        A restore point records a state of the topic to which it can later be restored. During the freeze, requests for
+        a higher log start are deferred. The cleaner also ignores the records from `last_stable_offset` on, so that it
+        does not remove a key's value in favor of a newer value that the restore point lacks.
         """
         self.frozen_at = last_stable_offset
 

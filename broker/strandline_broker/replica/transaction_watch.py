@@ -21,9 +21,11 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 WATCH_INTERVAL_S: Final = 30.0
+"""How often the owner of a `TransactionWatch` calls `update`."""
 GRACE_S: Final = 60.0
 """How long a transaction may exceed the maximum timeout before it is reported."""
 MAX_REPORTED: Final = 100
+"""The most hanging transactions that one broker reports. The oldest ones are kept."""
 
 
 class HangingTransaction(NamedTuple):
@@ -38,7 +40,7 @@ class HangingTransaction(NamedTuple):
     open_s: float
     """How long this leader has seen the transaction open."""
     is_mirrored: bool = False
-    """Whether the topic is following, so that only the source can end the transaction."""
+    """Whether a mirror still copies the topic from another cluster, so that only that cluster can end the transaction."""
 
     @property
     def advice(self) -> str:
@@ -77,8 +79,13 @@ class TransactionWatch:
         self.hanging: tuple[HangingTransaction, ...] = ()
 
     def update(self, partitions: Iterable[Partition]) -> None:
-        """Update `hanging` from the currently open transactions."""
+        """Replace `hanging` with the overdue transactions of those `partitions` that this broker leads.
+
+        Only the oldest open transaction of each partition is tracked, because that one holds back the last stable
+        offset. Its age counts from the first call that saw it as the oldest.
+        """
         now = self._clock.monotonic()
+        # Start with an empty dictionary, so that ended transactions and partitions with another leader are forgotten.
         former_sightings, self._sightings = self._sightings, {}
         hanging = []
         for partition in partitions:

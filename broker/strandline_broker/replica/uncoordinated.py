@@ -9,8 +9,10 @@ and `read_committed` consumers wait at its first record forever. The leader writ
 | was open while its topic was hidden | its coordinator may have skipped this partition | `abort_orphan` |
 | was copied by a mirror, and the topic is promoted | its coordinator is in another cluster | `end_mirrored_transaction` |
 
-A topic that still follows a mirror gets its markers from the source cluster. The functions that write a marker raise
-KafkaError(KAFKA_STORAGE_ERROR).
+A topic is *hidden* after its deletion, while it can still be restored. A mirror copies a topic from another cluster until
+the topic is *promoted*. Before that, the topic *follows* the mirror and gets its markers from the source cluster.
+
+The functions that write a marker raise KafkaError(KAFKA_STORAGE_ERROR).
 """
 
 from __future__ import annotations
@@ -35,7 +37,10 @@ def end_transactions(
 ) -> None:
     """End the open transactions that began before the offset `below`, unless the topic follows a mirror.
 
-    `aborted` has the producer id and first offset of each transaction to abort. The others are committed. None aborts all.
+    A new leader calls this after it has taken records from the bucket. `aborted` has the producer id and first offset
+    of each transaction to abort, and all other transactions are committed. If `aborted` is None, every transaction is
+    aborted.
+
     The markers precede all records produced in this epoch, and the partition stays marked as `recovering` until all
     in-sync replicas have them.
     """
@@ -47,7 +52,11 @@ def end_transactions(
 
 
 def abort_orphan(partition: Partition, entry: ProducerEntry, now_ms: int) -> None:
-    """Abort an inherited transaction that no coordinator knows, unless its producer's state has changed since `entry`."""
+    """Abort a transaction that this leader found open in its log, and that no coordinator knows.
+
+    `entry` is the producer's state from before the caller consulted the coordinators. If that state has changed since,
+    the caller's finding is outdated, and nothing is written.
+    """
     if entry in partition.inherited_transactions():
         _write_marker(partition, entry, now_ms, committed=False)
 
