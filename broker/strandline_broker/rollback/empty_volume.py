@@ -1,8 +1,14 @@
-"""A broker with an empty volume waits for the cluster id.
+"""Makes a broker with an empty volume wait until the cluster has an id (design section 11.5).
 
-Normally the operator assigns the id. If the store was lost, the id instead comes from the other brokers' volumes, when they
-write their views back. The controller starts that write-back only after every broker has announced its view. A broker with
-an empty volume therefore announces, in a provisional Lease, that it has no view (design section 11.5).
+A broker needs the cluster id before it can initialize its volume. Normally the operator assigns the id, and the broker
+only polls the ClusterState object until the id appears.
+
+If the cluster store (the objects in Kubernetes) was lost, the id must come from the other brokers' volumes instead.
+Each of those brokers has a saved copy of the objects, its *view*, and describes that view in its Lease. The controller
+waits for all these descriptions before it has the newest view written back to the store.
+
+A broker with an empty volume would thus wait for the id while the controller waits for that broker. To avoid this
+deadlock, the broker holds a provisional Lease, which announces that it has no view.
 """
 
 from __future__ import annotations
@@ -27,13 +33,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_RETRY_S: Final = 0.05
+_CLUSTER_ID_POLL_S: Final = 0.05
 
 
 async def wait_for_cluster_id(
     store: ClusterStore, config: BrokerConfig, clock: Clock, rng: random.Random
 ) -> str:
-    """Return the permanent cluster id, which outlives the Cluster object. Waits for the id, and for a restore."""
+    """Wait until the cluster has an id and is not being restored, and return that id.
+
+    The id is permanent, and outlives the Cluster object. There is no timeout, and an unavailable store is retried.
+    """
     has_logged = False
     while True:
         reason = "the operator has not assigned an id yet"
@@ -50,7 +59,7 @@ async def wait_for_cluster_id(
         if not has_logged:
             logger.info("waiting for the id of Cluster %s: %s", config.cluster_name, reason)
             has_logged = True
-        await asyncio.sleep(_RETRY_S)
+        await asyncio.sleep(_CLUSTER_ID_POLL_S)
 
 
 async def _announce_empty_volume(
@@ -65,6 +74,7 @@ async def _announce_empty_volume(
         listeners={},
         obeys_rules=True,
         format_version=FORMAT_VERSION,
+        # The announcement lists no resource versions, because this broker has no objects to offer.
         frozen=FrozenView(recovery.era, "the ClusterState is missing", incident=recovery.incident),
         cluster=config.cluster_name,
         lease_duration_ms=config.lease_duration_ms,

@@ -1,6 +1,12 @@
-"""Compares an object that a broker has known with a version that the store returned later (design section 11.4). Pure.
+"""Detects that the cluster store has returned an older object than a broker already knows (design section 11.4).
 
-Each function returns a clause that says why the stored version cannot be a successor of the known one, or an empty string.
+Epochs and stamps only ever rise in the store. If a broker knows a partition in leader epoch 8 and the store later
+returns epoch 5, the store must have been restored from a backup. Such a finding is *evidence* of a rollback, and
+`rollback.guard` acts on it.
+
+Each function compares `known`, the broker's copy of an object, with `stored`, a version that the store returned later.
+The result describes the evidence for log lines and status messages. An empty string means that there is no evidence,
+which is always so if the broker has no copy. The functions do no I/O.
 """
 
 from __future__ import annotations
@@ -10,7 +16,11 @@ from strandline_cluster.model import BrokerLease, ClusterState, PartitionSet
 
 
 def against_state(known: ClusterState | None, stored: ClusterState | None) -> str:
-    """Compare two versions of the ClusterState. None means that the object does not exist."""
+    """Return the evidence in the ClusterState, or an empty string. None means that the object does not exist.
+
+    The *era* rises with each recovery from a rollback. The *bucket stamp*, with which brokers compare the age of the
+    store and the bucket, also only rises.
+    """
     if known is None:
         return ""
     if stored is None:
@@ -25,7 +35,7 @@ def against_state(known: ClusterState | None, stored: ClusterState | None) -> st
 
 
 def against_lease(known: BrokerLease | None, stored: BrokerLease) -> str:
-    """Compare two versions of any broker's Lease."""
+    """Return the evidence in any broker's Lease, or an empty string. `rollback.stamp` explains the stamp."""
     if known is None or stored.uid != known.uid:
         return ""
     if stored.transitions > known.transitions:
@@ -37,7 +47,11 @@ def against_lease(known: BrokerLease | None, stored: BrokerLease) -> str:
 
 
 def against_slice(known: PartitionSet | None, stored: PartitionSet) -> str:
-    """Compare two versions of a PartitionSet. Only the brokers that have replicas in it compare its partitions."""
+    """Return the evidence in a PartitionSet, which is also called a slice of its topic, or an empty string.
+
+    A broker decodes the partitions of a slice only if it has a replica there, and otherwise keeps them as
+    `LazyPartitions`. It then compares only the topic epoch, and leaves the partitions to the brokers that host them.
+    """
     if known is None or known is stored:
         return ""
     if stored.topic_epoch < known.topic_epoch:
@@ -48,6 +62,8 @@ def against_slice(known: PartitionSet | None, stored: PartitionSet) -> str:
     for index, (before, after) in enumerate(pairs, known.first_partition):
         if after.leader_epoch < before.leader_epoch or after.partition_epoch < before.partition_epoch:
             return f"partition {stored.topic_name}-{index} has an earlier epoch"
+        # Every change raises the partition epoch, so two states in one epoch come from different histories. The identity
+        # test only avoids a slower comparison.
         if after.partition_epoch == before.partition_epoch and after is not before and after != before:
             return f"partition {stored.topic_name}-{index} has another state in the same epoch"
     return ""

@@ -1,8 +1,12 @@
-"""Freezes a broker's view before it applies anything from an older store (design section 11.4).
+"""Stops a broker from following a cluster store that was restored from a backup (design section 11.4).
 
-If the store is restored from a backup, a broker that followed it would return to old leaders and epochs. The guard looks
-for *evidence* of such a rollback: a stored object that is older than the broker's copy. It then *freezes* the view, so that
-the broker keeps serving from the state that it knows, and `rollback.participant` takes over.
+A broker's *view* is its copy of the objects in the store, which it also saves on its volume. If the store is rolled
+back, a broker that followed it would return to old leaders and epochs. The guard therefore looks for *evidence* of a
+rollback, which is a stored object that is older than the view's copy. It then *freezes* the view. A frozen broker keeps
+serving from the state that it knows, while `rollback.participant` takes part in repairing the store.
+
+Each completed recovery starts a new *era*, whose number tells the current rollback from those that are already
+repaired.
 
 The guard has two callers:
 
@@ -47,7 +51,8 @@ from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 
-# If the cluster outlives the deletion of AccessRules by this time, the deletion was not part of a namespace's.
+# How long the view keeps deleted AccessRules for a possible write-back. The deletion of a whole namespace also deletes
+# the Cluster. If the Cluster still exists after this time, the rules were deleted on purpose and can be forgotten.
 _LOST_RULES_KEPT_S: Final = 60.0
 
 
@@ -73,14 +78,16 @@ class StoreGuard:
         self._is_volume_older = False
         # A broker without a saved view has nothing to protect, and needs its first lists in order to register.
         self._has_view = view.knows(PARTITION_SET)
-        # The UID of this broker's Lease when the other Leases were last listed.
+        # The UID that this broker's Lease had when all Leases were last compared with the view, or None if it had no
+        # Lease. While the UID stays the same, the broker's own stamp reveals a rollback, and the list is not needed.
         self._compared_uid: str | None = None
+        # The loop time of the last deletion of an AccessRules object, or of the start. See `_LOST_RULES_KEPT_S`.
         self._rules_lost_at = asyncio.get_running_loop().time()
         self.startup_check: Callable[[], Awaitable[str]] | None = None
         """Awaited once, before the first list is applied. It returns a reason to freeze, or an empty string."""
         self._checking_startup = asyncio.Lock()
         self.has_frozen = asyncio.Event()
-        """Set when the view freezes. The participant clears it."""
+        """Set here whenever the view freezes. `Participant.run` waits for it, and clears it before it starts to work."""
         view.guard_with(self)
         view.on_change(self._on_change)
 
@@ -98,7 +105,8 @@ class StoreGuard:
         await self.check_startup()
 
     async def _check_leases(self) -> None:
-        # A response is compared with what was known before the request, because the view and the stamp may overtake it.
+        # Remember what is known before the request. The view and the stamp may advance while the request is in flight,
+        # and a response that was current when the store sent it would then look like a rollback.
         view, confirmed = self._view, self._stamp.confirmed
         known_leases = dict(view.leases)
         own = await read_lease(self._store, view.cluster_name, self._broker_id)
@@ -153,7 +161,12 @@ class StoreGuard:
     # -- for the Lease keeper --
 
     def is_restored(self, stored: BrokerLease, own: BrokerLease) -> bool:
-        """Return whether a Lease with another holder comes from a backup, and not from a successor."""
+        """Return whether a stored Lease that names another holder comes from a backup.
+
+        Another holder usually means that a successor has replaced this process, which must then exit. A restored Lease
+        names an earlier process instead. It is recognized by an older stamp, and by having had no more changes of
+        holder.
+        """
         is_related = stored.uid == own.uid or stored.volume_id == own.volume_id
         return is_related and stored.transitions <= own.transitions and stored.stamp < self._stamp.confirmed
 
@@ -163,9 +176,15 @@ class StoreGuard:
         self._stamp.continue_from(stored)
 
     def complete(self, lease: BrokerLease) -> BrokerLease:
-        """Return the Lease with the current stamp, announcement and lost slices."""
+        """Return the Lease to write, with the fields that the guard maintains.
+
+        These are the volume's stamp, the announcement of a frozen view, and the report of PartitionSets that have
+        disappeared from the store.
+        """
         stamp = self._stamp
-        # A value that was continued from another volume is not this volume's until it is saved.
+        # A new volume continues the count of the Lease, so `value` can be ahead of the saved stamp. If the Lease paired
+        # that value with this volume's id, the volume would look like an old copy after a crash. The id is therefore left
+        # out until the value is saved. A volume without any stamp (0) never counts as old.
         volume_id = stamp.volume_id if stamp.saved in (0, stamp.value) else ""
         frozen = self._view.provenance.frozen
         return replace(
@@ -180,7 +199,12 @@ class StoreGuard:
         return LossReport.of(state.uid, lost, frozenset(state.abandoned_topic_ids))
 
     def after_write(self, lease: BrokerLease) -> None:
-        """Record that the store has accepted this Lease."""
+        """Record that the store has accepted this Lease, which lets the stamp advance.
+
+        The first write also turns on the checks for a broker that started without a saved view. Unless the view is
+        frozen, each write shows that the store is current, so the view can confirm its format version and forget
+        deleted AccessRules.
+        """
         view = self._view
         self._stamp.confirm(lease.stamp)
         if not self._has_view:

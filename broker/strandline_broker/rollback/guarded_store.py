@@ -1,4 +1,12 @@
-"""The cluster store as a broker's components see it: unavailable while the broker's view is frozen."""
+"""Hides the cluster store from a broker's components while the store is an outdated copy.
+
+When `rollback.guard` finds that the store was restored from a backup, it freezes the broker's view of the cluster.
+Until the brokers have written their newer objects back, a read would return old objects, and a write would be
+overwritten. Components already cope with a store that is down, so `GuardedStore` reports the store as unavailable for
+that time.
+
+Leases remain accessible, because brokers use them to show that they are alive and to coordinate the recovery.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +18,14 @@ from strandline_cluster.store import ClusterStore, Event, Label, Operation, Subr
 
 
 class GuardedStore:
-    """A `ClusterStore` that keeps old objects from being read, and rejects the writes that a write-back would undo."""
+    """A `ClusterStore` that forwards requests to `store`, but raises Unavailable while `view` is frozen."""
 
     def __init__(self, store: ClusterStore, view: ClusterCache) -> None:
         self._store = store
         self._view = view
 
     def _store_for(self, kind: str) -> ClusterStore:
+        """Return the real store if objects of this kind may be accessed now. Otherwise, raise Unavailable."""
         if self._view.is_frozen and kind != LEASE:
             raise Unavailable(
                 "the cluster store is older than the brokers' state; see the status of the Cluster"

@@ -1,4 +1,8 @@
-"""Decides between two histories of a partition: the donor's, and the one that continued in the restored store. Pure.
+"""Reconciles the two histories that a partition can have after the cluster store was restored from a backup.
+
+One history is what really happened after the backup. It survives in the brokers' views of the cluster, and the broker
+with the newest view, the *donor*, writes it back to the store. The other history starts from the backup and continues
+in the restored store, if brokers have acted on that store. The functions here compare the two, and do no I/O.
 
 A *witness* is a broker that shares the donor's history. It froze before it acted on the restored store. Every other broker
 is *overruled*. It may have accepted the restored store, and may have led partitions in epochs that the donor's history has
@@ -23,16 +27,23 @@ from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState, Re
 from strandline_cluster.transitions import effective_min_isr
 
 EPOCH_GAP: Final = 1000
-"""A write-back raises epochs by this much, because delayed writes and missing brokers may be ahead of both copies."""
+"""How far a write-back raises each epoch above both histories.
+
+A delayed write or a broker that is down may have a higher epoch than both copies show. The gap fences those too.
+"""
 
 
 def _eligible(state: PartitionState) -> frozenset[ReplicaRef]:
-    """Return the replicas that may be elected."""
+    """Return the replicas that may be elected: those in the ISR, and the eligible leader replicas (ELR)."""
     return frozenset((*state.isr, *state.elr))
 
 
 def _store_continues_view(known: PartitionState, stored: PartitionState, witnesses: Collection[int]) -> bool:
-    """Whether an overruled broker has led in both histories, and the store has its later changes of the ISR."""
+    """Return whether the stored state merely continues the donor's state, so that it can be kept.
+
+    That is so if the same overruled broker leads in both histories, and has since changed the state in the store
+    without making any further replica eligible.
+    """
     has_same_leader = stored.leader == known.leader and stored.leader != NO_LEADER
     return (
         has_same_leader
@@ -49,10 +60,12 @@ def has_diverged(
     witnesses: Collection[int],
     running: Collection[ReplicaRef],
 ) -> bool:
-    """Return whether overruled brokers may have acknowledged records that a leader of the donor's history lacks.
+    """Return whether writing back the donor's state could lose records that overruled brokers have acknowledged.
 
-    Only the logs in `running` count, because an old store also lists brokers and volumes that were removed since.
+    The recovery then stops until an administrator chooses a history. `running` has the replicas of the brokers that run
+    now. Only these count, because an old store also lists brokers and volumes that were removed since.
     """
+    # A record is acknowledged only once the whole ISR has it, and a witness has copied nothing in the other history.
     has_witness_in_isr = any(broker_id in witnesses for broker_id in stored.isr_ids)
     if has_witness_in_isr or _store_continues_view(known, stored, witnesses):
         return False
@@ -71,7 +84,9 @@ def recovered_partition(
     if _store_continues_view(known, stored, witnesses):
         state = stored
     elif stored.leader != known.leader and known.leader in witnesses:
-        # The tails of overruled replicas may be in reused epochs. They can be truncated only outside the ISR and ELR.
+        # The overruled replicas in the stored ISR may have followed another leader, in an epoch that both histories have
+        # used. They must truncate those records, which is safe only for a replica that cannot be elected. They therefore
+        # leave the ISR and the ELR.
         state = replace(
             known,
             isr=tuple(ref for ref in known.isr if ref.broker_id in witnesses or ref not in stored.isr),
@@ -97,10 +112,10 @@ def recovered_slice(known: PartitionSet, stored: PartitionSet, witnesses: Collec
 class OverruledLogs(NamedTuple):
     """The replicas of an overruled broker that may contradict the recovered history, by topic id and partition."""
 
-    # A witness was in the ISR, so only the records above the high watermark may differ.
     truncate: list[PartitionId]
-    # Acknowledged records may differ.
+    """The logs in which only unacknowledged records may differ. They are truncated to the high watermark."""
     set_aside: list[PartitionId]
+    """The logs in which acknowledged records may differ. They are renamed, so that those records are not destroyed."""
 
 
 def overruled_logs(
@@ -109,7 +124,11 @@ def overruled_logs(
     recovered: Iterable[PartitionSet],
     witnesses: Collection[int],
 ) -> OverruledLogs:
-    """Compare an overruled broker's view with the recovered store. Replicas that may still be elected stay as they are."""
+    """Return the logs that an overruled broker must truncate or set aside before it follows the recovered store.
+
+    Unlike elsewhere in this module, `known` is the overruled broker's own view. `recovered` has the PartitionSets after
+    the write-back. Replicas that may still be elected stay as they are.
+    """
     logs = OverruledLogs(truncate=[], set_aside=[])
     recovered_by_name = {part.name: part for part in recovered}
     for part in known:

@@ -1,10 +1,16 @@
-"""A frozen broker writes its copies of lost PartitionSets back, and changes nothing else (design section 11.9).
+"""Restores lost PartitionSets from the copies that brokers have in their views (design section 11.9).
 
-A PartitionSet, or *slice*, is lost if it has disappeared from the store although its topic was not purged.
+A PartitionSet, or *slice*, stores the leaders and replicas of some of a topic's partitions. A slice is *lost* if it has
+disappeared from the cluster store although its topic was not purged. An administrator can then approve a recovery,
+whose name is the *incident*. All brokers freeze their views, and each calls `write_lost_slices`. No other object
+changes.
 
-No single broker is the donor, because the newest view can have an outdated copy. For example, a broker that was down during
-an election and during the loss has current versions of all other objects. Every broker therefore writes its copies, and a
-copy replaces only an older copy from the same incident. All views are frozen, so no broker acts on a copy that is replaced.
+After a rollback of the whole store, the broker with the newest view writes everything. That would be wrong here,
+because the newest view can have an outdated copy of a lost slice. For example, a broker that was down during an
+election and during the loss has missed the election, but has current versions of all other objects.
+
+Every broker therefore writes its copies, and marks them with the incident. A copy replaces only an older copy with the
+same mark, so the newest one remains in the end. No broker acts on an intermediate copy, because all views are frozen.
 """
 
 from __future__ import annotations
@@ -36,7 +42,7 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 _CONCURRENT_WRITES: Final = 4
-# Each failed attempt means that another broker has written a newer copy.
+# The attempts to write one slice. An attempt fails only if another broker has written its copy in the meantime.
 _MAX_ATTEMPTS: Final = 8
 
 
@@ -54,7 +60,7 @@ async def write_lost_slices(store: ClusterStore, view: ClusterView, incident: st
 
     async def write_remaining() -> None:
         for copy in copies:
-            await _write(store, copy, stored.get(copy["metadata"]["name"]), incident)
+            await _write_if_newer(store, copy, stored.get(copy["metadata"]["name"]), incident)
 
     # The writers share the iterator `copies`, so each copy is written once.
     writers = [write_remaining() for _ in range(_CONCURRENT_WRITES)]
@@ -74,19 +80,19 @@ def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, O
     incident = state.recovery.incident
     # The specs of the slices that were never lost, by name.
     survivors = {name: obj["spec"] for name, obj in stored.items() if not _is_written_back(obj, incident)}
-    ended_ids = {*state.purged_topic_ids, *state.abandoned_topic_ids}
+    purged_or_abandoned_ids = {*state.purged_topic_ids, *state.abandoned_topic_ids}
     deleted_ids = {spec["topicId"] for spec in survivors.values() if spec.get("deleting")}
     ids_by_name = {
         spec["topicName"]: spec["topicId"] for spec in survivors.values() if not spec.get("deleting")
     }
-    # A view whose watch lags still has a lost slice among its objects.
+    # The view's regular objects are candidates too, because a view whose watch lags has not yet noticed the loss.
     lost = map(orjson.loads, reversed(view.provenance.lost(PARTITION_SET)))
     for copy in itertools.chain(view.saved_objects(PARTITION_SET), lost):
         spec = copy["spec"]
         topic_id = spec["topicId"]
         if copy["metadata"]["name"] in survivors:
             continue  # the slice was not lost
-        if UUID(topic_id) in ended_ids:
+        if UUID(topic_id) in purged_or_abandoned_ids:
             continue  # the topic was purged or abandoned
         if has_never_run(spec):
             continue  # a restore from the bucket created the slice, and a later attempt may have deleted it
@@ -99,10 +105,11 @@ def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, O
         yield copy
 
 
-async def _write(store: ClusterStore, copy: Object, stored: Object | None, incident: str) -> None:
+async def _write_if_newer(store: ClusterStore, copy: Object, stored: Object | None, incident: str) -> None:
     """Store a copy in epochs that fence all earlier writes, unless the store has the same or a newer copy."""
     known = PartitionSet.from_object(copy)
     metadata = copy["metadata"]
+    # There is no second history to reconcile, so the slice is compared with itself, which only raises its epochs.
     recovered = recovered_slice(known, known, witnesses=())
     annotations = {**(metadata.get("annotations") or {}), ANNOTATION_WRITTEN_BACK: incident}
     wanted = new_object(
@@ -157,5 +164,5 @@ def _is_older(stored: Object, copy: PartitionSet) -> bool:
 
 
 def progress_of(part: PartitionSet) -> tuple[int, int, int]:
-    """Return a value that rises with every change of a slice's spec."""
+    """Return a value that rises with every change of a slice's spec, so that the newer of two copies compares higher."""
     return part.topic_epoch, len(part.partitions), sum(state.partition_epoch for state in part.partitions)

@@ -1,12 +1,18 @@
-"""A frozen broker's part in undoing a rollback of the cluster store (design section 11.5).
+"""A broker's part in undoing a rollback of the cluster store (design section 11.5).
 
-`rollback.guard` freezes the view when the store turns out to be an older copy. Each frozen broker then describes its view
-in its Lease. The controller chooses the brokers with the newest views as *donors*, and these write their objects back to
-the store. The last write starts a new *era*, in which all brokers follow the store again.
+A broker's *view* is its copy of the store's objects. `rollback.guard` freezes the view when the store turns out to be
+an older copy. The controller then runs a recovery, whose name is the *incident*, and publishes its phase in the
+ClusterState. Each frozen broker takes these steps:
 
-    frozen ──▶ compare the whole view with the store ──▶ announce the view for the controller's incident
-           ──▶ write back the kinds for which this broker is the donor, or its copies of lost PartitionSets
-           ──new era──▶ give up the records of an overruled history ──▶ apply the store's objects in one step
+1. It compares its whole view with the store, to find evidence of the rollback.
+2. It *announces* in its Lease how new its view is. The controller chooses the brokers with the newest views as
+   *donors*.
+3. If it is a donor, it writes its objects back to the store (`rollback.write_back`). If only some PartitionSets were
+   lost, every broker writes its copies of those instead (`rollback.lost_write_back`).
+4. It waits for the last write, which starts a new *era*.
+5. If it may have acted on the restored store, it gives up the records that contradict the recovered state
+   (`rollback.histories`).
+6. It *thaws* its view, which applies all of the store's objects in one step and follows the store again.
 
 The participant polls the ClusterState, because a watch of a restored store may hang. Every step is repeatable.
 """
@@ -51,8 +57,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.5
-# The limit for all brokers together.
+# The most polls per second from all brokers together. In a large cluster, each broker therefore polls less often.
 _MAX_POLLS_PER_S: Final = 50
+# The most characters of an error message that a broker publishes in its Lease.
 _MAX_ERROR_LENGTH: Final = 300
 
 
@@ -94,7 +101,7 @@ class Participant:
         while self._view.is_frozen:
             await self._announce()
             try:
-                await self._step(write_back)
+                await self._act_on_phase(write_back)
             except StoreError as error:
                 self._note_error(str(error)[:_MAX_ERROR_LENGTH])
             else:
@@ -104,6 +111,7 @@ class Participant:
 
     @property
     def _frozen(self) -> FrozenView:
+        """The description of the frozen view. To change it, pass a modified copy to `ClusterView.freeze`."""
         frozen = self._view.provenance.frozen
         assert frozen is not None, "only this task thaws the view"
         return frozen
@@ -120,9 +128,9 @@ class Participant:
         if self._keeper.lease.frozen != self._view.provenance.frozen:
             await self._keeper.update()
 
-    async def _step(self, write_back: WriteBack) -> None:
+    async def _act_on_phase(self, write_back: WriteBack) -> None:
         """Do what the current phase in the ClusterState requires of this broker. Raises StoreError."""
-        if not self._frozen.versions:
+        if not self._frozen.versions:  # only `_describe_view` sets them, so it has not completed yet
             await self._describe_view()
         state = await read_state(self._store, self._view.cluster_name)
         if state is None:
@@ -145,7 +153,13 @@ class Participant:
             self._view.freeze(replace(self._frozen, wrote_lost_in=incident))
 
     async def _describe_view(self) -> None:
-        """Look for evidence of this broker's own, and complete the announcement."""
+        """Compare the whole view with the store, and record what the controller needs in order to choose the donors.
+
+        A broker that froze only because of another broker's announcement may find evidence of its own here, which makes
+        it a possible donor. The description has the view's resource versions, and the brokers for which the controller
+        must wait. Among views with the same digest of their PartitionSets, `lost_epochs` shows which has the newest
+        copies of lost ones.
+        """
         view = self._view
         await self._list_leases()
         await self._guard.check()
@@ -155,10 +169,11 @@ class Participant:
                 self._guard.examine(PARTITION_SET, part.name, part)
 
         brokers: set[int] = set()
-        digest = 0
+        slices_digest = 0
         async for part in in_steps(view.partition_sets()):
             brokers.update(*(state.replicas for state in part.partitions))
-            digest ^= _digest_of(part)
+            # XOR makes the digest independent of the order of the PartitionSets.
+            slices_digest ^= _digest_of(part)
         lost_epochs = 0
         lost_objects = map(orjson.loads, view.provenance.lost(PARTITION_SET))
         async for part in in_steps(map(PartitionSet.from_object, lost_objects)):
@@ -170,7 +185,7 @@ class Participant:
                 versions={kind: view.version_of(kind) for kind in WRITTEN_BACK_KINDS},
                 brokers=tuple(sorted(brokers)),
                 cluster_id=self._cluster_id,
-                slices_digest=f"{digest:016x}",
+                slices_digest=f"{slices_digest:016x}",
                 lost_epochs=lost_epochs,
             )
         )
@@ -191,7 +206,8 @@ class Participant:
             return
         await self._list_leases()
         listing = await view.list_all()
-        # The renewal repairs a stamp that would otherwise count as evidence in the new era.
+        # The stored Lease may still have an old stamp, which the guard would take as evidence of another rollback.
+        # A renewal writes the current stamp.
         await self._keeper.update()
         current = await read_state(self._store, view.cluster_name)
         if current is None or current.recovery != state.recovery:

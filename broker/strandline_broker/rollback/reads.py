@@ -1,4 +1,10 @@
-"""Consistent reads of the objects that decide whether a copy is old. All raise Unavailable."""
+"""Reads Leases and the ClusterState directly from the cluster store.
+
+Other code reads these objects from the broker's cached view. The code that detects and undoes a rollback of the store
+cannot do so, because it compares the view with the store, and because a watch of a restored store may hang.
+
+Every function raises Unavailable if the store cannot be reached.
+"""
 
 from __future__ import annotations
 

@@ -24,7 +24,14 @@ def is_volume_older(volume_id: str, stamp: int, lease: BrokerLease) -> bool:
 
 
 class VolumeStamp:
-    """The stamp of one running broker. `save` writes a value to the volume durably, and raises OSError."""
+    """Advances the stamp of one running broker. `save` writes a value to the volume durably, and raises OSError.
+
+    Each value passes through three steps:
+
+    1. `advance` saves the value on the volume, and makes it the current `value`.
+    2. The next renewal writes `value` to the Lease.
+    3. `confirm` records that the store has accepted it, and wakes `run`, which starts again with the next value.
+    """
 
     def __init__(self, volume_id: str, value: int, save: Callable[[int], Awaitable[object]]) -> None:
         self.volume_id = volume_id
@@ -35,7 +42,8 @@ class VolumeStamp:
         self.confirmed = max(0, value - 1)
         """The highest value that the Lease is known to have had."""
         self._save = save
-        self._is_confirmed = asyncio.Event()
+        self._confirmation_arrived = asyncio.Event()
+        # Whether the last save has failed. Only the first failure in a row is logged.
         self._is_failing = False
 
     def continue_from(self, lease: BrokerLease) -> None:
@@ -45,17 +53,21 @@ class VolumeStamp:
     def confirm(self, value: int) -> None:
         """Record that the Lease has this value."""
         self.confirmed = value
-        self._is_confirmed.set()
+        self._confirmation_arrived.set()
 
     async def run(self) -> None:
         """Advance after each confirmation, until cancelled. No renewal waits for the disk."""
         while True:
-            await self._is_confirmed.wait()
-            self._is_confirmed.clear()
+            await self._confirmation_arrived.wait()
+            self._confirmation_arrived.clear()
             await self.advance()
 
     async def advance_twice(self, renew: Callable[[], Awaitable[None]]) -> None:
-        """Move both copies of the stamp beyond every earlier snapshot of the other. Raises the errors of `renew`."""
+        """Renew the Lease and advance the stamp twice, before a clean stop. Raises the errors of `renew`.
+
+        A difference of one between the volume and the Lease is normal. After two steps, an earlier backup of either one
+        differs from the other by enough to be detected.
+        """
         for _ in range(2):
             await renew()
             await self.advance()

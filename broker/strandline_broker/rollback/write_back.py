@@ -1,10 +1,19 @@
-"""A donor writes one kind of its frozen view back to the store (design section 11.5).
+"""Writes a broker's view of the cluster back to a store that was restored from a backup (design section 11.5).
 
-After a rollback of the store, the controller names a *donor* for each kind of object: a broker whose frozen view has the
-newest objects of that kind. The kinds are written in the order PartitionSets (*slices*), AccessRules, ClusterState.
+After such a rollback, all brokers freeze their *views*, which are their copies of the store's objects. For each kind of
+object, the controller names a *donor*, the broker whose view has the newest objects of that kind. The kinds are written
+in the order PartitionSets (*slices*), AccessRules, ClusterState. The last write ends the write-back.
 
-The donor lists the kind, confirms that it is still the donor, and then changes each object only at the listed resource
-version. The writes of a donor that was replaced therefore cannot land after those of its successor. Nothing is deleted.
+A donor takes these steps for its kind:
+
+1. It lists the stored objects.
+2. It confirms in the ClusterState that it is still the donor.
+3. It writes each object, on the condition that the object still has the listed resource version.
+4. It records in the ClusterState that the kind is written.
+
+Because of steps 2 and 3, the delayed writes of a donor that was replaced cannot land after those of its successor.
+Nothing is deleted. `rollback.histories` explains *witnesses* and *overruled* brokers, and computes each partition's
+state.
 """
 
 from __future__ import annotations
@@ -70,17 +79,18 @@ class WriteBack:
         self._store = store
         self._view = view
         self._clock = clock
-        # The resource versions that `_attempted` has produced, by object name. A retry skips these objects.
+        # By object name, the resource versions that this broker has written in `_attempted_recovery`. A retry skips an
+        # object that still has this version, because a second write would raise its epochs again.
         self._written: dict[str, str] = {}
-        self._attempted = Recovery()
+        self._attempted_recovery = Recovery()
 
     async def write_due_kind(self, recovery: Recovery, frozen: FrozenView) -> None:
         """Write the next kind and record that, if this view is its donor. Raises StoreError; the caller retries."""
         kind = recovery.due_kind
         if recovery.donors[kind] != Donor(self._broker_id, frozen.era, frozen.versions[kind]):
             return
-        if recovery != self._attempted:
-            self._attempted = recovery
+        if recovery != self._attempted_recovery:
+            self._attempted_recovery = recovery
             self._written = {}
         stored = await self._list(kind)
         cluster = await self._store.get(CLUSTER, self._view.cluster_name)
@@ -88,7 +98,7 @@ class WriteBack:
         if state is None or state.recovery != recovery:
             return  # this broker may no longer be the donor
         if cluster["metadata"].get("deletionTimestamp"):
-            return
+            return  # the cluster is being deleted, so its objects must not be created again
 
         logger.info("writing the %s objects of this broker's view back to the store", kind)
         if kind == CLUSTER_STATE:
@@ -107,7 +117,7 @@ class WriteBack:
             divergence = await self._find_divergence(stored, recovery, frozen)
             if divergence:
                 diverged = replace(recovery, phase=RecoveryPhase.DIVERGED, divergence=divergence)
-                await self._record(state, diverged)
+                await self._store_recovery(state, diverged)
                 return
         await self._write_all(PARTITION_SET, self._recovered_slices(stored, recovery), stored)
         await self._record_written(state, PARTITION_SET)
@@ -133,10 +143,11 @@ class WriteBack:
         running = {
             ReplicaRef(lease.broker_id, lease.generation) for lease in leases if lease.frozen is not None
         }
-        # The evidence of a minority may come from its own Leases alone, so its settings may be the older ones.
+        # If fewer than half of the brokers are witnesses, perhaps only their own Leases were rolled back. The store's
+        # topic settings and ACLs may then be newer than this view's, and must not be overwritten without approval.
         is_minority = 2 * len(recovery.witnesses) < len(frozen.brokers)
         for obj in self._known_slices():
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # there may be many slices, and the broker is still serving clients
             known = PartitionSet.from_object(obj)
             in_store = _stored_version(known, stored)
             if is_minority and _has_later_settings(in_store, known):
@@ -168,13 +179,13 @@ class WriteBack:
         for obj in stored.values():
             if UUID(obj["spec"]["topicId"]) in known_topic_ids:
                 continue
-            unknown = _read_slice(obj)
-            if unknown is None:
+            store_only = _read_slice(obj)
+            if store_only is None:
                 continue
             # The topic stays. It is hidden if the view has purged it, or has another topic of that name.
-            if unknown.topic_name in visible_names or unknown.topic_id in self._view.purged_ids:
-                unknown = mark_deleting(unknown, now)
-            yield {**obj, "spec": recovered_slice(unknown, unknown, recovery.witnesses).spec_object()}
+            if store_only.topic_name in visible_names or store_only.topic_id in self._view.purged_ids:
+                store_only = mark_deleting(store_only, now)
+            yield {**obj, "spec": recovered_slice(store_only, store_only, recovery.witnesses).spec_object()}
 
     def _recovered_rules(self, stored: _Objects, state: ClusterState) -> Iterator[Object]:
         """Yield the view's AccessRules, and then those that only the store has, without their Allow rules."""
@@ -186,10 +197,12 @@ class WriteBack:
             # The ClusterState was deleted too, so these rules were lost with it, and not deleted by a client.
             known += map(orjson.loads, view.provenance.lost(ACCESS_RULES))
         yield from known
+        # An object that only the store has may have been deleted after the backup, to revoke its permissions. It
+        # therefore keeps only its Deny rules.
         for name in sorted(stored.keys() - _specs(known).keys()):
-            unknown = AccessRules.fail_closed(stored[name])
-            denials = tuple(rule for rule in unknown.rules if rule.permission is Permission.DENY)
-            yield {**stored[name], "spec": replace(unknown, rules=denials, groups=()).spec_object()}
+            store_only = AccessRules.fail_closed(stored[name])
+            denials = tuple(rule for rule in store_only.rules if rule.permission is Permission.DENY)
+            yield {**stored[name], "spec": replace(store_only, rules=denials, groups=()).spec_object()}
 
     def _recovered_state(self, stored: ClusterState) -> Object:
         """Return the view's ClusterState in a new era, with a hold on the controller's destructive actions."""
@@ -201,7 +214,7 @@ class WriteBack:
             phase=RecoveryPhase.HELD,
             era=era,
             written=WRITTEN_BACK_KINDS,
-            hold=self._hold(known, stored),
+            hold=self._hold_after_write_back(known, stored),
         )
         annotations = dict(obj["metadata"].get("annotations") or {})
         annotations[ANNOTATION_RECOVERY] = recovery.to_annotation()
@@ -212,13 +225,21 @@ class WriteBack:
         if suspension_of(known).phase or suspension_of(stored).phase:
             annotations[ANNOTATION_SUSPENSION] = stored.suspension
         annotations = {key: value for key, value in annotations.items() if value}
+        # Either history may have handed out producer ids, and no id may be handed out twice.
         next_block = max(known.next_producer_id_block, stored.next_producer_id_block)
         spec = {**obj["spec"], "nextProducerIdBlock": next_block}
         return {"metadata": {**obj["metadata"], "annotations": annotations}, "spec": spec}
 
-    def _hold(self, known: ClusterState, stored: ClusterState) -> Hold:
+    def _hold_after_write_back(self, known: ClusterState, stored: ClusterState) -> Hold:
+        """Return the hold, which keeps the controller from undoing the write-back (design section 11.6).
+
+        The Cluster, Topic and User objects are not written back, so they may still be old. During the hold, the
+        controller takes no destructive action because of them, and compares the Cluster with the donor's copy of its
+        spec.
+        """
         cluster = self._view.last_cluster
-        # During an earlier hold, the view's Cluster was already an old one.
+        # If an earlier hold is still in effect, the view's Cluster is itself an old one, so the spec in that hold is
+        # kept.
         hold = known.recovery.hold or Hold(cluster.spec if cluster is not None else None)
         has_other_users = known.users_version not in ("", stored.users_version)
         return replace(
@@ -271,9 +292,9 @@ class WriteBack:
         self._written[name] = result["metadata"]["resourceVersion"]
 
     async def _record_written(self, state: ClusterState, kind: str) -> None:
-        await self._record(state, replace(state.recovery, written=(*state.recovery.written, kind)))
+        await self._store_recovery(state, replace(state.recovery, written=(*state.recovery.written, kind)))
 
-    async def _record(self, state: ClusterState, recovery: Recovery) -> None:
+    async def _store_recovery(self, state: ClusterState, recovery: Recovery) -> None:
         tests, operations = recovery_patch(state, recovery)
         await self._store.patch_if(
             CLUSTER_STATE, state.name, uid=state.uid, tests=tests, operations=operations
