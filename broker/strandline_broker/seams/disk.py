@@ -1,4 +1,7 @@
-"""The disk seam: the file operations that a broker needs, and their durability guarantees.
+"""The file operations that a broker needs, and their durability guarantees.
+
+This module is a *seam*: an interface behind which tests can replace the real world. A broker accesses files only
+through `Disk` and `File`.
 
 `LocalDisk` is the production implementation. The simulator's `SimDisk` can lose any unsynced write, creation, rename or
 deletion in a crash, like a power failure.
@@ -73,7 +76,10 @@ class File(ReadableFile, Protocol):
         ...
 
     def is_cached(self, offset: int, length: int) -> bool:
-        """Return whether reading a range is known not to wait for the disk. Only the event loop may call this."""
+        """Return whether a range is in the page cache, so that reading it does not wait for the disk.
+
+        False can also mean that the system cannot tell. Only the event loop may call this.
+        """
         ...
 
     def pwrite(self, data: Buffer, offset: int) -> None:
@@ -138,9 +144,11 @@ class Disk(Protocol):
         ...
 
     def gradual_removal(self, path: str) -> Callable[[], None]:
-        """Return a job like `remove` that frees a large file's blocks in steps, so that it does not hold up syncs.
+        """Return a blocking job that removes a file, for the caller to run in a thread.
 
-        Files that are open stay readable. Nothing may open the file again, and a crash may leave any prefix of it.
+        Freeing all blocks of a large file at once can delay the syncs of other files, so the job frees them in steps.
+        Files that are open stay readable. The caller must not open the file again, and a crash may leave any prefix of
+        it.
         """
         ...
 

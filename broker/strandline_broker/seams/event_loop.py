@@ -1,14 +1,15 @@
-"""The event loop of a broker process: asyncio's selector loop with a shorter path from a socket to its reader.
+"""A faster event loop for the broker process, derived from asyncio's selector loop.
 
-Under many small clients, most passes of the loop serve one request, so the cost of a pass adds to every request. This loop
-runs callbacks in asyncio's order: those that are scheduled, then those of ready sockets, then the timers that are due. It
-differs in five ways:
+A *pass* is one iteration of the loop, with one poll of the sockets. Under many small clients, most passes serve a
+single request, so the cost of a pass adds to every request. This loop runs callbacks in asyncio's order: those that are
+scheduled, then those of ready sockets, then the timers that are due. It differs in five ways:
 
 - The callbacks of `add_reader` are called directly, without a handle and without a context of their own.
 - Scheduled callbacks run before the poll instead of after it, so a response that a request triggers costs no extra poll.
 - Timers are ordered by tuples, which Python compares without calling a method.
 - Other threads wake the loop through an eventfd, which takes one system call to reset.
-- A reader can be paused, which costs far less than removing and adding it. Under overload, every turn needs a pause.
+- A reader can be paused, which costs far less than removing and adding it. An overloaded broker serves its
+  connections in turns (`net.turns`), and pauses a connection after each turn.
 
 The class overrides private members of asyncio, so `new_event_loop` uses it only on the Python versions that it was tested
 with. Tests and the simulator run the same broker on other loops, so no code may depend on these differences.
@@ -40,7 +41,9 @@ if TYPE_CHECKING:
 _Args = TypeVarTuple("_Args")
 _FIRST_UNTESTED_PYTHON: Final = (3, 14)
 _WAKEUP: Final = (1).to_bytes(8, sys.byteorder)
+"""What a thread writes to the eventfd to wake the loop. An eventfd accepts only 8-byte integers."""
 _MIN_CANCELLED_TO_PURGE: Final = 100
+"""The heap of timers is rebuilt only once it has this many cancelled timers, because a rebuild visits every timer."""
 
 
 def new_event_loop(selector: TimedSelector) -> asyncio.AbstractEventLoop:
@@ -66,6 +69,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         # By descriptor, the callbacks that are called directly. asyncio also has a handle for each of them.
         self._readers: dict[Any, Callable[[], object]] = {}
         self._set_paused = selector.set_paused
+        # The callbacks that `pause_reader` has taken out of `_readers`. Their descriptors stay registered with asyncio.
         self._paused_readers: dict[int, Callable[[], object]] = {}
         # A heap of (time, sequence number, handle). A cancelled timer stays until it is first or is purged.
         self._timers: list[tuple[float, int, Any]] = []
@@ -97,7 +101,11 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         return super().remove_reader(fd)
 
     def pause_reader(self, fd: int) -> None:
-        """Stop calling the reader of `fd`, which has no writer. Only `resume_reader` or `remove_reader` may follow."""
+        """Stop calling the reader of `fd`, but keep it registered so that `resume_reader` is cheap.
+
+        `fd` must have no writer, because the pause turns off all of its events. The next call for this descriptor must
+        be `resume_reader` or `remove_reader`.
+        """
         self._set_paused(fd, is_paused=True)
         self._paused_readers[fd] = self._readers.pop(fd)
 
@@ -195,6 +203,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         if key is None or fd in self._paused_readers:
             return
         reader, writer = key.data
+        # Any event other than "writable" concerns the reader, and any event other than "readable" concerns the writer.
         wakes_reader = mask & ~POLLOUT
         wakes_writer = mask & ~POLLIN
         if wakes_reader and reader is not None and not reader._cancelled:

@@ -1,7 +1,10 @@
-"""The production `Disk`: plain system calls under one root directory.
+"""The production `Disk`, which makes plain system calls under one root directory.
 
-`disk.py` defines the durability contract. Appends use `pwritev` at the tracked end of the file and reads use `pread`, so
-readers and the writer share no file position.
+`disk.py` defines the interface and its durability contract. Appends use `pwritev` at the tracked end of the file and
+reads use `pread`, so readers and the writer share no file position. Failed reads and writes raise `DiskError`.
+
+A file is closed when its last reference is dropped. Closing a deleted file frees its blocks, which can be slow, so a
+background thread closes such files.
 """
 
 from __future__ import annotations
@@ -27,9 +30,13 @@ _IOV_MAX = 1024
 _MODE_FILE = 0o640
 _MODE_DIR = 0o750
 _MAX_REMOVAL_DELAY_S = 2.0
-"""A removal that was requested this long ago no longer pauses, so removals keep up with any rate of writes."""
+"""How long after its request a gradual removal may still pause between its steps.
 
-# Descriptors of deleted files, each with the set that counts it. Unlike an executor, this queue is safe in a finalizer.
+A removal that has waited longer in the queue runs at full speed, so removals keep up with any rate of writes.
+"""
+
+# The descriptors of deleted files that wait for the closing thread, each with its disk's set of open descriptors.
+# `LocalFile.__del__` can run at any point in any thread, where `SimpleQueue.put` is safe and an executor is not.
 _to_close: queue.SimpleQueue[tuple[int, set[int]]] = queue.SimpleQueue()
 
 
@@ -70,8 +77,13 @@ class LocalFile:
     __slots__ = ("_fd", "_open_descriptors", "_probe", "_size", "path")
 
     def __init__(self, fd: int, path: str, open_descriptors: set[int]) -> None:
-        """`fd` stays in `open_descriptors` until it is closed. Set updates are atomic, so any thread may close a file."""
+        """Take ownership of `fd`.
+
+        `open_descriptors` is the set with which the disk counts its open files, and has `fd` until the file is closed.
+        Updates of a set are atomic, so any thread may close a file.
+        """
         self._fd = fd  # -1 once the file is closed
+        # Reports which pages are in the page cache. The first `is_cached` creates it.
         self._probe: system.PageProbe | None = None
         self._open_descriptors = open_descriptors
         open_descriptors.add(fd)
@@ -116,7 +128,7 @@ class LocalFile:
                 written = os.pwritev(self._fd, buffers, start)
                 self._size = start + written
             else:
-                written = 0
+                written = 0  # too many buffers for one call, so `_append_rest` writes all of them
             total = sum(map(len, buffers))
             if written != total:
                 self._append_rest(buffers, written)

@@ -1,6 +1,10 @@
-"""The production `Network`: non-blocking sockets on asyncio's `add_reader` and `add_writer`.
+"""The production `Network`, which uses non-blocking TCP sockets with asyncio's `add_reader` and `add_writer`.
 
-Only composition roots and tests create a `LocalNetwork`. All other code uses the protocols in `seams.network`.
+`LocalNetwork.listen` binds one socket for each address of the host, and gives each socket an `_Acceptor`. Every
+accepted or outgoing connection becomes a `LocalStream`, which is a thin wrapper without buffers of its own.
+
+Only the code that assembles a process, and tests, create a `LocalNetwork`. All other code uses the protocols in
+`seams.network`, so that it also runs on a simulated network.
 """
 
 from __future__ import annotations
@@ -19,11 +23,14 @@ from strandline_broker.seams.network import Address, Stream
 
 _log = logging.getLogger(__name__)
 
-# Setting up this many connections takes about as long as one turn (`net.turns`).
+# The most connections to accept before other work may run. Setting up this many takes about as long as the time slice
+# that one busy connection gets (`net.turns`).
 _ACCEPTS_PER_WAKEUP = 16
+# The most bytes that `LocalStream.sendfile` copies at once from a file that has no descriptor.
 _COPY_CHUNK_BYTES = 256 * 1024
 _MSG_MORE: int = getattr(socket, "MSG_MORE", 0)
-# Temporary resource shortages of accept(2). Accepting pauses and then resumes.
+# Temporary resource shortages of accept(2). The socket stays readable during a shortage, so an immediate retry would
+# spin. The acceptor pauses instead, for a time that doubles between the two limits below.
 _OUT_OF_RESOURCES = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _ACCEPT_PAUSE_S = 0.1
 _ACCEPT_PAUSE_MAX_S = 2.0
@@ -31,7 +38,7 @@ _ACCEPT_PAUSE_MAX_S = 2.0
 _KEEPALIVE_OPTIONS = (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 6))
 
 
-def _prepare(sock: socket.socket) -> None:
+def _configure_connection(sock: socket.socket) -> None:
     """Make a connection's socket non-blocking, have it send small writes at once, and enable keepalive."""
     sock.settimeout(0)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -75,7 +82,7 @@ class LocalStream:
         # The loop, while it keeps this socket's reader registered but paused.
         self._paused_in: BrokerLoop | None = None
         self.peer = peer
-        self.unsent = 0
+        self.unsent = 0  # always 0, because only the kernel buffers the bytes of a plain socket
         self.recv_into: Callable[[memoryview], int] = sock.recv_into
 
     def peek(self) -> bytes:
@@ -196,7 +203,7 @@ class _Acceptor:
 
     def _set_up(self, sock: socket.socket, address: Any) -> None:
         try:
-            _prepare(sock)
+            _configure_connection(sock)
             self._accepted(LocalStream(sock, _plain_address(address), self._loop))
         except OSError:
             sock.close()  # reset between accept and setsockopt
@@ -312,7 +319,7 @@ class LocalNetwork:
         for family, kind, protocol, _, address in results:
             sock = socket.socket(family, kind, protocol)
             try:
-                _prepare(sock)
+                _configure_connection(sock)
                 await loop.sock_connect(sock, address)
                 return LocalStream(sock, _plain_address(address), loop)
             except OSError as error:

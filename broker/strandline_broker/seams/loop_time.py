@@ -1,4 +1,7 @@
-"""Measures how long an event loop has work. The busy fraction of its time is a broker's load, from 0 to 1.
+"""Measures how much of its time an event loop has work. That fraction, from 0 to 1, is a broker's load.
+
+An event loop is idle only while it waits in its selector. `TimedSelector` therefore times these waits, and counts the
+remaining time as busy. It also provides the direct access to epoll that `seams.event_loop` needs.
 
 Unlike CPU time, busy time includes the waits for a processor that a CPU limit or a busy node causes.
 `python -m benchmarks.load_signals` compares both.
@@ -20,9 +23,11 @@ from strandline_broker.seams import system
 _EPOLLIN = 1
 _EPOLLONESHOT = 1 << 30
 _MAX_EVENTS = 512
+"""The most events that one poll returns. Further ready descriptors are reported by the next poll."""
 _MAX_WAIT_S = 3600.0
-"""epoll rejects a timeout of over 24 days."""
+"""The longest single wait. A loop without timers has an infinite deadline, but epoll rejects timeouts of over 24 days."""
 _THREAD_SCHEDSTAT = "/proc/thread-self/schedstat"
+"""Where Linux reports how long a thread has run and has waited for a processor. The sum is its *runnable time*."""
 
 
 class LoopTime(NamedTuple):
@@ -50,7 +55,8 @@ class TimedSelector(selectors.DefaultSelector):
             self._schedstat = io.FileIO(schedstat)
         # The thread's runnable time when `_totals` was updated.
         self._runnable_s = self._read_runnable_s(default=0.0)
-        # A second handle of the same epoll instance, whose events are not translated.
+        # A second handle of the selector's epoll instance. `wait` polls it directly, which saves translating each event
+        # into the objects of the `selectors` module.
         self._epoll = system.epoll.fromfd(os.dup(self.fileno())) if system.epoll else None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -89,10 +95,13 @@ class TimedSelector(selectors.DefaultSelector):
         super().close()
 
     def measure(self) -> LoopTime:
-        """Update and return the totals. Call this on the loop, because a wait is counted when it ends.
+        """Update and return the totals. Call this on the loop's thread, because a wait is counted only when it ends.
 
-        Two values are lower limits of the busy time, so the larger one applies. The time outside of waits misses a thread
-        that an event has woken but that has no processor yet. The runnable time misses a thread that is blocked on the GIL.
+        There are two estimates of the busy time. Each can only be too low, so the larger one applies:
+
+        - The time outside of waits misses the time in which an event has woken the thread, but no processor is free
+          yet.
+        - The runnable time, which the kernel reports, misses the time in which the thread is blocked on the GIL.
         """
         elapsed_s = self._monotonic() - self._created_at
         runnable_s = self._read_runnable_s(default=self._runnable_s)

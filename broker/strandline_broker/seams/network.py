@@ -1,4 +1,8 @@
-"""The network seam: non-blocking byte streams with readiness callbacks.
+"""The interface through which a broker uses the network: non-blocking byte streams with readiness callbacks.
+
+A `Network` listens or connects, and yields a `Stream` for each connection. The stream's owner registers a callback with
+`set_reader`, and calls `recv_into` when that callback runs. It calls `send` directly. If not all bytes were accepted,
+it keeps the rest and uses `set_writer` to learn when it can continue.
 
 `LocalNetwork` is the production implementation, and the simulator provides its own. The interface resembles a non-blocking
 socket rather than an asyncio transport, because the broker must control which buffer it reads into, when it stops reading

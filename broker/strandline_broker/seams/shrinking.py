@@ -4,7 +4,8 @@ A plain removal frees all blocks at once. If the file system discards freed bloc
 it has finished, which takes time in proportion to the file's size.
 
 Unlike a removal, a truncation is visible to whatever still uses the file. So a file is shrunk only if it has no other name
-and no other descriptor in any process. Responses in a socket's buffer need no descriptor; see `STEP_BYTES`.
+and no other descriptor in any process. One user cannot be detected that way: after `sendfile`, a socket may still refer to
+the file's cached pages without any descriptor. The size of the steps, `STEP_BYTES`, is chosen to keep those pages intact.
 """
 
 from __future__ import annotations
@@ -24,9 +25,12 @@ A truncation inside a unit zeroes the rest of it, even while `sendfile` has lent
 of this size only detaches whole units, as a removal does.
 """
 PAUSE_SHARE: Final = 1 / 32
-"""A pause takes this share of the time that is left, so a backlog shortens the pauses until removals keep up."""
+"""The length of each pause, as a fraction of the time that is left until `pause_until_s`.
+
+A removal that has waited behind others has less time left. A backlog thus shortens the pauses until removals keep up.
+"""
 _MIN_FREE_SHARE: Final = 0.1
-"""A file system with less free space gets its blocks back without pauses."""
+"""If less than this fraction of the file system is free, space is urgent, and the file is shrunk without pauses."""
 
 
 def shrink(path: str, pause_until_s: float) -> None:

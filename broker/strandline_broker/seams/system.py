@@ -1,4 +1,9 @@
-"""The system calls that not every operating system has, each with its fallback.
+"""Wraps the system calls that not every operating system has, so that callers need no platform checks.
+
+Brokers run on Linux in production, but also on other systems, such as macOS, during development. Where a call is
+missing, its wrapper uses a slower method, skips an optimization, or gives the cautious result. For example,
+`is_name_cached` then returns False, and the caller opens the file in a thread. Calls that Python does not expose go
+through `ctypes`.
 
 Features are detected one by one, because sandboxes, old kernels and some builds of Python lack them on Linux too.
 `strandline_tiered.stores.file_sync` has the sync of one file. `make test-portable` runs the fallbacks.
@@ -32,7 +37,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def _c_function(name: str, result: type, *arguments: type) -> Any:
-    """Return a function of the C library, or None if the library lacks it."""
+    """Return a function of the C library with these C types for its result and arguments, or None if it is missing."""
     function = getattr(_libc, name, None)
     if function is not None:
         function.restype, function.argtypes = result, arguments
@@ -57,9 +62,11 @@ _RESOLVE_CACHED: Final = 0x20
 
 
 class PageProbe:
-    """Reports which parts of an open file are in the page cache, through a mapping that is never accessed.
+    """Reports which parts of an open file are in the page cache, so that the event loop can avoid waiting for the disk.
 
-    A read with `RWF_NOWAIT` is no substitute. It copies the bytes, and its readahead waits while the disk's queue is full.
+    The system call mincore(2) reports this only for mapped memory. The probe therefore maps the file, but never
+    accesses the mapping. A read with `RWF_NOWAIT` is no substitute, because it copies the bytes, and because its
+    readahead waits while the disk's queue is full.
     """
 
     __slots__ = ("_address", "_fd", "_mapped_bytes")
@@ -82,7 +89,7 @@ class PageProbe:
             if address == _MAP_FAILED:
                 return False
             self._address, self._mapped_bytes = address, size
-        start -= start % mmap.PAGESIZE
+        start -= start % mmap.PAGESIZE  # mincore requires an address at the start of a page
         page_count = (end - start - 1) // mmap.PAGESIZE + 1  # rounded up
         pages = (ctypes.c_char * page_count)()
         if _mincore(self._address + start, end - start, pages) != 0:
@@ -155,11 +162,16 @@ def sync_file_system(fd: int) -> None:
 
 
 def is_only_descriptor(fd: int) -> bool:
-    """Return whether it is known that nothing else has the file open. Linux grants a write lease only in that case."""
+    """Return whether `fd` is known to be the only open descriptor of its file, in any process.
+
+    Linux grants a write lease (see fcntl(2)) only in that case. This function therefore takes such a lease and releases
+    it at once. On other systems it returns False.
+    """
     if not hasattr(fcntl, "F_SETLEASE"):
         return False
     try:
-        # An open during the lease signals its holder. SIGURG is ignored, whereas the default, SIGIO, ends the process.
+        # If the file is opened during the lease, the kernel signals this process. The default signal, SIGIO, would end
+        # the process, so choose SIGURG, which is ignored by default.
         fcntl.fcntl(fd, _F_SETSIG, signal.SIGURG)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
     except OSError:

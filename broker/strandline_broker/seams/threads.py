@@ -1,7 +1,13 @@
-"""The thread seam. Code with blocking work takes a `Threads`, so that the simulator controls when the work completes.
+"""Runs blocking work in threads, and keeps those threads from slowing down the event loop.
+
+Code with blocking work gets its pools from a `Threads` object, so that the simulator can control when the work
+completes.
 
 `SystemThreads` creates real thread pools. The simulator runs the same jobs on the event loop after a virtual delay, so jobs
 must not wait for each other.
+
+A thread that runs Python code competes with the event loop for the GIL. The loop gives up the GIL in every system call, and
+may then wait a whole *switch interval* to get it back. `quick_switches` and `sharing_gil` shorten that wait.
 """
 
 from __future__ import annotations
@@ -20,7 +26,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _QUICK_SWITCH_S = 0.0005
-_ITEMS_PER_TURN = 32
+_ITEMS_PER_GIL_RELEASE = 32
 _saved_intervals_s: list[float] = []
 """The original switch interval, repeated for each active `quick_switches` block."""
 
@@ -51,7 +57,7 @@ def sharing_gil(items: Iterable[T]) -> Iterator[T]:
     """
     for number, item in enumerate(items, 1):
         yield item
-        if number % _ITEMS_PER_TURN == 0:
+        if number % _ITEMS_PER_GIL_RELEASE == 0:
             time.sleep(0)
 
 
@@ -105,7 +111,11 @@ class SystemThreads:
 
 
 class SystemWorkers:
-    """Implements `Workers`. A job wakes exactly one thread, the one that became idle last. The caller limits the queue."""
+    """A thread pool that creates no futures. It implements `Workers`.
+
+    Threads are started on demand, up to `max_threads`. A new job wakes exactly one thread, the one that became idle
+    last. The queue has no limit, so the caller must limit the number of jobs that it submits.
+    """
 
     def __init__(self, name: str, max_threads: int) -> None:
         self._name = name
@@ -115,7 +125,7 @@ class SystemWorkers:
         self._jobs: deque[Callable[[], None]] = deque()
         self._threads: list[threading.Thread] = []
         # For each idle thread, the lock that it waits for.
-        self._idle: list[threading.Lock] = []
+        self._idle_wakeups: list[threading.Lock] = []
         self._is_shut_down = False
 
     def submit(self, job: Callable[[], None], /) -> None:
@@ -124,8 +134,8 @@ class SystemWorkers:
             if self._is_shut_down:
                 raise RuntimeError(f"the {self._name} threads are shut down")
             self._jobs.append(job)
-            if self._idle:
-                wakeup = self._idle.pop()
+            if self._idle_wakeups:
+                wakeup = self._idle_wakeups.pop()
                 wakeup.release()
             elif len(self._threads) < self._max_threads:
                 name = f"{self._name}_{len(self._threads)}"
@@ -146,7 +156,7 @@ class SystemWorkers:
                     return
                 else:
                     job = None
-                    self._idle.append(wakeup)
+                    self._idle_wakeups.append(wakeup)
             if job is None:
                 wakeup.acquire()
                 continue
@@ -159,7 +169,7 @@ class SystemWorkers:
         """See `Workers.shutdown`."""
         with self._mutex:
             self._is_shut_down = True
-            while self._idle:
-                self._idle.pop().release()
+            while self._idle_wakeups:
+                self._idle_wakeups.pop().release()
         for thread in self._threads:
             thread.join()

@@ -26,7 +26,16 @@ async def wait_for_event_until(event: asyncio.Event, deadline: float | None) -> 
 
 
 class Pacer:
-    """Divides a long loop into steps, so that the loop does not block the event loop."""
+    """Divides a long loop into steps, and lets other tasks run between the steps.
+
+    A coroutine that never suspends blocks every request on the event loop, but suspending for each item is slow. With a
+    pacer, this loop suspends once per 100 partitions:
+
+        pacer = Pacer(100)
+        for partition in partitions:
+            update(partition)
+            await pacer.advance()
+    """
 
     __slots__ = ("_items_in_step", "_items_per_step")
 

@@ -1,7 +1,11 @@
-"""Authorization decisions, by the rules that `strandline_cluster.acl` describes. Pure.
+"""Decides whether a client may perform an operation, from the ACLs that `strandline_cluster.acl` describes.
 
 A rule allows or denies an operation to a principal, on the resources that match the rule's pattern. A pattern is a literal
 name, the wildcard `*` or a prefix. A matching Deny rule takes precedence over all Allow rules, and super users bypass both.
+
+For example, with an Allow rule for the topic prefix `orders-` and a Deny rule for the topic `orders-audit`, a principal may
+use `orders-eu` but not `orders-audit`. A principal that comes from a certificate can be written in several ways, its
+*spellings*, and a rule may use any of them (`security.principals`).
 
 `Authorizer` indexes the rules, so that decisions stay fast with many rules. It is immutable. A change of the rules creates
 a new instance, so callers that cache decisions can invalidate them by comparing the instance.
@@ -75,9 +79,13 @@ class _Patterns:
 
 
 class Authorizer:
-    """Authorizes against a fixed set of rules. `allow_if_no_rule` opens resources that no rule's pattern matches."""
+    """Makes authorization decisions for a fixed set of rules, without any I/O.
 
-    __slots__ = ("_allow_if_no_rule", "_by_type", "_grantees", "_super_users", "rule_count")
+    `allow_if_no_rule` corresponds to Kafka's allow.everyone.if.no.acl.found. If it is set, every principal may use a
+    resource that no rule's pattern matches. One matching rule, even for another principal, ends that for the resource.
+    """
+
+    __slots__ = ("_allow_if_no_rule", "_allowed_principals", "_by_type", "_super_users", "rule_count")
 
     def __init__(
         self, rules: Iterable[AclRule], super_users: Iterable[str] = (), *, allow_if_no_rule: bool = False
@@ -88,11 +96,11 @@ class Authorizer:
         self.rule_count = 0
         """The number of distinct rules."""
         # The principals that have some permission. With `allow_if_no_rule`, that may be any principal.
-        self._grantees = {WILDCARD_PRINCIPAL} if allow_if_no_rule else set()
+        self._allowed_principals = {WILDCARD_PRINCIPAL} if allow_if_no_rule else set()
         for rule in dict.fromkeys(rules):
             self.rule_count += 1
             if rule.permission is Permission.ALLOW:
-                self._grantees.add(rule.principal)
+                self._allowed_principals.add(rule.principal)
             self._by_type[rule.resource_type].add(rule)
 
     def is_super_user(self, principal: str) -> bool:
@@ -101,8 +109,8 @@ class Authorizer:
 
     def allows_anything(self, principal: str) -> bool:
         """Return whether `principal` could have any permission at all."""
-        is_grantee = not self._grantees.isdisjoint(_names_in_allow_rules(principal))
-        return is_grantee or self.is_super_user(principal)
+        has_allow_rule = not self._allowed_principals.isdisjoint(_names_in_allow_rules(principal))
+        return has_allow_rule or self.is_super_user(principal)
 
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
@@ -120,7 +128,9 @@ class Authorizer:
         deny_names = _names_in_deny_rules(principal)
         is_allowed = False
         for by_principal in patterns:
-            # The names for Deny rules include those for Allow rules, so one pass visits both kinds.
+            # A Deny rule can name a principal in every way that an Allow rule can, and possibly in more. One pass over
+            # `deny_names` therefore finds both kinds. A match of an Allow rule does not end the search, because a later
+            # Deny rule would take precedence.
             for principal_name in deny_names:
                 for rule in by_principal.get(principal_name, ()):
                     if rule.permission is Permission.DENY:
@@ -197,7 +207,11 @@ def _rules_for_operation(
 
 
 def _is_covered(rule: AclRule, denied_names: set[str], denied_prefixes: tuple[str, ...]) -> bool:
-    """Return whether every resource that an Allow rule matches is denied. `denied_names` must not have the wildcard."""
+    """Return whether Deny rules cover every resource that an Allow rule matches, so that the rule grants nothing.
+
+    For example, a denied prefix `orders` covers the allowed prefix `orders-eu`, but not the reverse. The caller handles
+    a denied wildcard, so `denied_names` must not contain it.
+    """
     if rule.pattern_type is PatternType.LITERAL:
         if rule.resource_name == WILDCARD:
             return False
