@@ -1,7 +1,14 @@
-"""Tells a running cluster that a restored cluster of the same name has superseded it (design 7.7).
+"""Warns a running cluster that it has been replaced by a cluster that was restored from its bucket.
 
-Both clusters accept writes, and neither sees the other's records. The broker that writes the cluster record therefore
-reads the other records under the bucket's prefix, and reports a problem for as long as a successor runs.
+An administrator may restore a cluster from the bucket in the belief that the original is gone. If the restored cluster
+has the original's namespace and name, it is the original's *successor*. If the original is in fact still running, both
+clusters accept writes, and neither sees the other's records.
+
+Each cluster keeps a *cluster record* in the bucket, an object that one of its brokers rewrites periodically. The record
+of a restored cluster lists the clusters that it supersedes. The broker that writes this cluster's record also reads the
+records of the other clusters, and reports a problem for as long as a successor runs. It does not stop any writes.
+
+See design section 7.7.
 """
 
 from __future__ import annotations
@@ -27,16 +34,20 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 30.0
+"""How often the broker calls `SuccessorWatch.poll`. Most calls send no request to the bucket."""
 READ_INTERVAL_S: Final = 300.0
-"""A read costs two listings and a GET for each cluster under the prefix."""
+"""The time between successful reads. It is long, because a read costs two listings and a GET for each cluster."""
 STOPPED_AFTER_MS: Final = 3 * REFRESH_INTERVAL_MS
-"""A successor whose record is older than this no longer runs."""
+"""A running cluster keeps rewriting its record, so a successor whose record is older than this has stopped."""
 
 
 def running_successor(
     clusters: Sequence[StoredCluster], own: ClusterRecord, now_ms: int
 ) -> ClusterRecord | None:
-    """Return the record of a running cluster that has replaced this one. A copy under another name replaces nothing."""
+    """Return the record of a running successor of the cluster whose record is `own`, or None if there is none.
+
+    A restored cluster with another namespace or name is only a copy, which may run beside the original.
+    """
     for cluster in clusters:
         record = cluster.record
         if record is None or record.lineage is None or own.cluster_id not in record.lineage.supersedes:

@@ -1,6 +1,16 @@
-"""The steps by which a cluster's objects come to outrank those of another copy of the cluster (design 11.7).
+"""The steps by which a cluster takes over a bucket that another copy of the same cluster has written to.
 
-In the bucket, the object of the highest leader epoch is authoritative. Every step is safe to repeat, also concurrently.
+A clone or a restored backup has the same cluster id and bucket as its original, so it may find objects that the other
+copy wrote. The name of an object contains the leader epoch of its writer, and readers trust the object with the highest
+epoch. To take over the bucket, this cluster must therefore write with higher epochs than the other copy ever did. The
+`stamps` module detects the conflict, and runs these steps for a takeover:
+
+1. `first_unused_epoch` chooses an epoch above those of both copies.
+2. `raise_all_epochs` moves every partition to that epoch.
+3. `remove_foreign_tombstones` deletes the objects that no epoch can outrank.
+
+Every step is safe to repeat, also concurrently, so any broker can finish a takeover that another began. See design
+section 11.7.
 """
 
 from __future__ import annotations
@@ -23,21 +33,29 @@ if TYPE_CHECKING:
     from strandline_tiered.stores.object_store import ObjectStore
 
 _EPOCH_GAP: Final = 1000
-"""Clients and transaction markers may have later epochs of the other cluster, which left no object in the bucket."""
+"""The margin above the highest epoch that can be found.
+
+The other copy may have reached later epochs without storing an object. Clients and transaction markers may still carry
+those epochs.
+"""
 
 
 async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: ClusterView) -> int:
-    """Return a leader epoch above all epochs in the bucket and in the view. Raises ObjectStoreError."""
+    """Return a leader epoch well above those of both copies. Raises ObjectStoreError.
+
+    The other copy's epochs come from a listing of all objects of the cluster, and this copy's come from `view`.
+    """
     highest = 0
     async for info in bucket.list(f"{cluster_id}/"):
         highest = max(highest, _epoch_of(info.key))
-    for part in view.partition_sets():
-        highest = max([highest, *(state.leader_epoch for state in part.partitions)])
+    for partition_set in view.partition_sets():
+        highest = max([highest, *(state.leader_epoch for state in partition_set.partitions)])
     return highest + _EPOCH_GAP
 
 
 def _epoch_of(key: str) -> int:
     """Return the epoch in an object's key, or 0 if the key has none."""
+    # The key may belong to an object of a topic, to a cluster record or to a restore point. Each has its own format.
     parsed = parse_key(key)
     if parsed is not None:
         return 0 if parsed.name == FINAL else parsed.name.leader_epoch
@@ -52,29 +70,42 @@ def _epoch_of(key: str) -> int:
 async def raise_all_epochs(store: ClusterStore, cluster: str, epoch: int) -> None:
     """Bring every partition of a cluster to at least this leader epoch. Raises StoreError."""
     objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, cluster))
-    for part in map(PartitionSet.from_object, objects):
-        indexes = range(part.first_partition, part.first_partition + len(part.partitions))
-        await raise_epochs(store, part, indexes, epoch)
+    for partition_set in map(PartitionSet.from_object, objects):
+        indexes = range(
+            partition_set.first_partition, partition_set.first_partition + len(partition_set.partitions)
+        )
+        await raise_epochs(store, partition_set, indexes, epoch)
 
 
-async def raise_epochs(store: ClusterStore, part: PartitionSet, indexes: Iterable[int], epoch: int) -> None:
-    """Bring these partitions to at least this leader epoch, with their current leaders. Raises StoreError."""
+async def raise_epochs(
+    store: ClusterStore, partition_set: PartitionSet, indexes: Iterable[int], epoch: int
+) -> None:
+    """Raise the leader epoch of these partitions to `epoch`, unless it is already that high. The leaders stay the same.
+
+    The patch is conditional, so it does not overwrite a partition that has changed since `partition_set` was read.
+    Raises StoreError.
+    """
     raised = {}
     for index in indexes:
-        state = part.partition(index)
+        state = partition_set.partition(index)
         if state.leader_epoch < epoch:
             raised[index] = replace(state, leader_epoch=epoch, partition_epoch=state.partition_epoch + 1)
     if raised:
-        patch = patch_partitions(part, raised)
+        patch = patch_partitions(partition_set, raised)
         await store.patch_if(
-            PARTITION_SET, part.name, uid=part.uid, tests=patch.tests, operations=patch.operations
+            PARTITION_SET,
+            partition_set.name,
+            uid=partition_set.uid,
+            tests=patch.tests,
+            operations=patch.operations,
         )
 
 
 async def remove_foreign_tombstones(bucket: ObjectStore, cluster_id: UUID, view: ClusterView) -> None:
-    """Delete the final tombstones of topics that only the other cluster has purged. Raises ObjectStoreError.
+    """Delete the final tombstones of the topics that still exist in this cluster. Raises ObjectStoreError.
 
-    No epoch outranks such a tombstone, so every restore would omit its topic.
+    A final tombstone is the object that marks a topic as permanently deleted. If the topic exists here, the other copy
+    must have written it. No epoch outranks a final tombstone, so every restore would omit the topic.
     """
     keys = [TopicKeys(cluster_id, name, topic.topic_id).key(FINAL) for name, topic in view.topics.items()]
     await delete_all(bucket, keys)

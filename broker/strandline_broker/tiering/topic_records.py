@@ -1,14 +1,24 @@
-"""Writes topic manifests to the bucket (design 7.1).
+"""Keeps the definition of every topic in the bucket, so that a restore can recreate the topics.
 
-`TopicRecorder` writes the manifests from which a restore recreates topics (invariant 6). The leader of partition 0
-writes them for every topic, including untiered ones and internal ones, whose partition count a restore needs. Each
-manifest reflects a version of slice 0 of the PartitionSet that assigns that epoch to that broker. The order of (epoch,
-sequence) therefore matches the order of the slice's versions, and a late write is never the newest manifest.
+A *topic manifest* is a small object with a topic's configuration, partition count and replication factor. Every topic
+has one, including untiered and internal topics, whose partition count a restore also needs. Each broker runs a
+`TopicRecorder`, which writes the manifests of the topics whose partition 0 the broker leads.
 
-The first manifest of an epoch is written even if nothing changed, because a write of an earlier leader may still land.
-After that, a manifest is written when the configuration, partition count or replication factor changes, and when the
-topic is deleted or undeleted. If partition 0 of a deleted topic has no leader until the purge, the sweep's final
-tombstone is the topic's only tombstone (ADR 12).
+The definition comes from the topic's PartitionSets in the broker's view of the cluster. Each PartitionSet is a *slice*
+of the topic's partitions. The first slice, the *head*, has the configuration and partition 0. A manifest is *due* if the
+view differs from what this broker last stored. That happens:
+
+- when the configuration, partition count or replication factor changes;
+- when the topic is deleted or undeleted;
+- when partition 0 gets a new leader epoch, even if nothing else changed, because a delayed write of an earlier leader
+  may still reach the bucket;
+- when `TopicRecorder.verify` finds the stored manifest missing or damaged.
+
+Manifests are never overwritten. Each is named by (leader epoch, sequence number), and the highest name is the valid one.
+The epoch comes from the same version of the head as the content does, so a delayed write never hides a newer definition.
+
+If partition 0 of a deleted topic has no leader, no manifest records the deletion. The bucket then learns of it only when
+the topic is purged and `topic_sweeper` writes its final tombstone. See design section 7.1 and ADR 12.
 """
 
 from __future__ import annotations
@@ -51,19 +61,28 @@ logger = logging.getLogger(__name__)
 
 
 READS_AT_ONCE = 16
+"""The number of manifests that `TopicRecorder.verify` reads concurrently."""
 WRITES_AT_ONCE = 4
+"""The number of manifests in one batch of concurrent writes."""
 _BATCH_PAUSE_S = 0.05
 """Pause between batches of writes. Hundreds are due after a broker failure, when clients also need this broker."""
 SETTLE_S = 0.2
-"""Delay before writing, because the slices of a topic change one after another."""
+"""The delay between a change and the write. A topic's slices change one after another, and one manifest should cover
+all.
+"""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 REPORT_AFTER_FAILURES = 4
+"""After this many consecutive failed writes of one topic's manifest, the broker reports a problem."""
 _PROBLEM_KEY = "topic manifest"
 
 
 class TopicRecorder:
-    """Writes topic manifests. It is level-triggered, so any topic that differs from its stored manifest is due."""
+    """Writes the topic manifests for which this broker is responsible.
+
+    The recorder does not queue changes. It compares the view with the manifests that it has stored, so a failed write
+    needs no special retry: the manifest simply remains due.
+    """
 
     def __init__(
         self,
@@ -88,20 +107,26 @@ class TopicRecorder:
         self._clock = clock
         self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         self._changed = asyncio.Event()
+        """Wakes `run` when a manifest may have become due. `run` clears it before it looks at the view, so no change is
+        lost.
+        """
         self._stored: dict[UUID, TopicManifest] = {}
-        # The view's version at the last check, and the topics that were due then.
-        self._version = -1
+        """The last manifest that this broker is sure to have stored, by topic id. A topic without an entry is due."""
+        # The view's version at the last call of `_update_due` (-1 before the first), and the topics that were due then.
+        self._examined_version = -1
         self._due_names: set[str] = set()
-        # Shared by all topics and epochs, so that this incarnation never reuses a name.
+        # The sequence numbers for manifest names. All topics and epochs share them, so this process never reuses a name.
         self._sequence = itertools.count(1)
         self.written = 0
+        """Number of manifests that were stored."""
         self.failures = 0
-        """Number of failed writes and collections."""
+        """Number of failed writes, and of failed deletions of older manifests."""
         self.pending = 0
         """Number of topics whose manifest in the bucket is out of date."""
-        # The failed writes in a row of each due topic, and why the stored manifests of some topics are unusable.
         self._failures: Counter[UUID] = Counter()
+        """The number of consecutive failed writes of each due topic."""
         self._damage: dict[UUID, str] = {}
+        """What `verify` found wrong with a topic's manifest. It is kept to report the repair after the next write."""
 
     def stored_manifests(self) -> list[TopicManifest]:
         """Return the last manifest that this broker has stored for each topic whose partition 0 it leads."""
@@ -112,7 +137,7 @@ class TopicRecorder:
         return topic_id in self._failures
 
     async def verify(self) -> None:
-        """Have the manifests written again that are missing or damaged. Raises ObjectStoreError."""
+        """Read the stored manifests back, and make the missing and damaged ones due. Raises ObjectStoreError."""
         unverified = iter(list(self._stored.items()))  # shared by the workers, so each manifest is read once
         await run_workers(READS_AT_ONCE, partial(self._verify, unverified))
 
@@ -168,9 +193,11 @@ class TopicRecorder:
         self._update_due()
 
     def _update_due(self) -> list[TopicManifest]:
-        """Catch up with the view, update `pending`, and return the due manifests.
+        """Compare the view with the stored manifests, and return the manifests that must be written.
 
-        Only the topics that have changed since the last call, or were due then, are examined.
+        This also updates `pending`, forgets the topics for which this broker is no longer responsible, and clears the
+        problems of topics that are no longer due. It examines only the topics that have changed since the last call, or
+        were due then.
         """
         names = self._take_changed_names() | self._due_names
         state = self._view.state
@@ -196,19 +223,21 @@ class TopicRecorder:
 
     def _take_changed_names(self) -> set[str]:
         """Return the names of the topics that may have changed since the last call."""
-        changes = self._view.changed_since(self._version) if self._version >= 0 else None
-        self._version = self._view.version
+        changes = self._view.changed_since(self._examined_version) if self._examined_version >= 0 else None
+        self._examined_version = self._view.version
         if changes is not None and all(change.kind != CLUSTER_STATE for change in changes):
             return {name for change in changes for name in change.topics}
-        # Any topic may have been purged.
+        # The changes are unknown, or ClusterState has changed. It lists the purged topics, so any topic may be affected.
         stored = {manifest.topic for manifest in self._stored.values()}
         return stored | {part.topic_name for part in self._view.partition_sets()}
 
     async def _write(self, wanted: TopicManifest) -> None:
+        """Store a manifest under a new name, and delete the topic's older ones. After a failure, the topic stays due."""
         keys = TopicKeys(self._cluster_id, wanted.topic, wanted.topic_id)
         name = TopicManifestName(wanted.name.leader_epoch, next(self._sequence))
         manifest = replace(wanted, name=name, written_at_ms=self._clock.now_ms())
-        # A write with an unknown outcome may land, so the topic stays due even if the change is undone.
+        # A write that reports an error may still reach the bucket. Forget the previous manifest first, so that the topic
+        # stays due even if its definition changes back to what that manifest says.
         self._stored.pop(wanted.topic_id, None)
         try:
             await write_topic_manifest(self._store, keys, manifest)
@@ -225,11 +254,13 @@ class TopicRecorder:
             self._problems.record_repair((wanted.topic_id, 0), Tier.BUCKET, f"replaced because {problem}")
         self.written += 1
         self._stored[wanted.topic_id] = manifest
+        # If the cleanup finds a manifest of a higher epoch, readers would ignore ours. The callback requests a higher
+        # epoch.
         outranked = partial(self._ownership.note_outranked, wanted.topic_id, 0, name.leader_epoch)
         try:
             await collect_topic_manifests(self._store, keys, name, outranked)
         except ObjectStoreError as error:
-            # The next manifest collects them.
+            # The older manifests do no harm, and the cleanup after the next write deletes them.
             self.failures += 1
             logger.info("cannot delete older manifests of topic %s: %s", wanted.topic, error)
 
@@ -237,7 +268,11 @@ class TopicRecorder:
 def topics_to_record(
     sets: Iterable[PartitionSet], purged: Collection[UUID], broker_id: int, incarnation: str
 ) -> dict[UUID, TopicManifest]:
-    """Return the manifests that this broker incarnation is responsible for, with their epochs but no sequences."""
+    """Return the wanted manifest of each topic whose partition 0 this broker leads, by topic id.
+
+    `incarnation` identifies this run of the broker process, so leadership that was given to an earlier run does not
+    count. The sequence number in each name is 0 until the manifest is written.
+    """
     slices: dict[UUID, dict[int, PartitionSet]] = {}
     for part in sets:
         slices.setdefault(part.topic_id, {})[part.slice_index] = part
@@ -249,7 +284,8 @@ def topics_to_record(
         first = head.partitions[0]
         if first.leader != broker_id or first.leader_incarnation != incarnation:
             continue
-        # A restored topic never gains replicas, so the manifest includes those that the topic lacks only for now.
+        # A topic may have fewer replicas than its default factor for the time being. A restored topic never gains
+        # replicas, so the manifest records the larger number.
         default_replicas = head.default_factor.replicas if head.default_factor is not None else 1
         manifests[topic_id] = TopicManifest(
             topic=head.topic_name,
@@ -275,12 +311,12 @@ def is_recorded(wanted: TopicManifest, stored: TopicManifest | None) -> bool:
 
 
 def _recorded_facts(part: object) -> object:
-    """Return the fields of a slice that affect a topic manifest or determine its writer."""
+    """Return the facts of a slice that affect a manifest or decide its writer, for comparing two versions of the slice."""
     if not isinstance(part, PartitionSet):
         return None
     count = len(part.partitions)
     if part.slice_index or not count:
-        return count
+        return count  # without partition 0, a slice contributes only to the partition count
     first = part.partitions[0]
     leader = first.leader, first.leader_epoch, first.leader_incarnation
     replicas = target_of(first), part.default_factor
@@ -288,6 +324,7 @@ def _recorded_facts(part: object) -> object:
 
 
 def _deleted_at_ms(head: PartitionSet) -> int | None:
+    """Return when the topic was deleted, in Unix milliseconds, or None if it is not deleted."""
     if not head.deleting:
         return None
     try:

@@ -1,10 +1,17 @@
-"""Sweeps the objects of purged topics from the bucket (design 7.3).
+"""Deletes the objects of purged topics from the bucket.
 
-`TopicSweeper` removes the topics whose ids `ClusterState` permanently lists as purged. The running broker with the
-lowest id sweeps, but only to save requests, because concurrent sweeps are safe. It sweeps a topic immediately after
-its purge, and then at growing intervals, because requests of former brokers may land late. The last sweep comes after a
-whole scrub interval, so old tombstones cost no requests. The sweeper persists no state. A new sweeper does not know the
-names of earlier topics, and runs the same schedule with listings of the whole cluster.
+A deleted topic can be undeleted until it is *purged*. `ClusterState` then lists its id permanently. A *sweep* lists the
+objects of a purged topic and deletes them, leaving only a final tombstone that marks the topic as gone. Every broker has
+a `TopicSweeper`, but only the running broker with the lowest id acts. That choice only saves requests, because
+concurrent sweeps are safe.
+
+One sweep is not enough, because a delayed upload of a former leader may reach the bucket afterwards. A topic is
+therefore swept right after its purge, and again after 1, 2, 4, ... minutes, until the delay reaches the scrub interval
+(`interval_s`). If a sweep after a whole interval finds nothing, it is the last, so old topics cost no requests.
+
+The keys of a topic's objects contain its name, but `ClusterState` has only the id. The sweeper therefore remembers the
+names of the topics that it sees being deleted. It persists nothing. If it lacks a name, for example after a restart, it
+follows the same schedule with listings of the whole cluster. See design section 7.3.
 """
 
 from __future__ import annotations
@@ -37,13 +44,15 @@ FIRST_SWEEP_RETRY_S = 5.0
 LONGEST_SWEEP_RETRY_S = 600.0
 _MAX_SINGLE_SWEEPS = 100
 """If more topics are purged at once, one listing of the whole cluster needs fewer requests."""
-_MAX_NAMES = 1000
+_MAX_REMEMBERED_NAMES = 1000
+"""The limit of remembered topic names. Forgetting the oldest name only costs a listing of the whole cluster."""
 
 
 class _NextSweep(NamedTuple):
     """The schedule of one topic, or of the listing of the whole cluster."""
 
     due_at: float
+    """When the sweep is due, on the monotonic clock."""
     delay_s: float | None
     """The delay between this sweep and the next one. If it is None, this sweep is the last unless it finds objects."""
 
@@ -73,23 +82,24 @@ class TopicSweeper:
         self._backoff = Backoff(rng, first_s=FIRST_SWEEP_RETRY_S, cap_s=LONGEST_SWEEP_RETRY_S)
         self._purged: tuple[UUID, ...] = ()
         """The purged ids for which sweeps were scheduled."""
-        self._names: dict[UUID, str] = {}
+        self._deleted_topic_names: dict[UUID, str] = {}
         """The names of deleted topics, which the cluster store no longer has after the purge."""
         self._schedule: dict[TopicKeys | None, _NextSweep] = {}
         """The next sweep of each recently purged topic. None stands for a listing of the whole cluster."""
         self._retry_at = 0.0
+        """After a failure, no sweep runs before this time on the monotonic clock."""
         self.sweeps = 0
         self.deleted = 0
         self.failures = 0
         for part in view.partition_sets():
-            self._note_name(part)
-        view.on_change(lambda change: self._note_name(change.new))
+            self._remember_name_if_deleted(part)
+        view.on_change(lambda change: self._remember_name_if_deleted(change.new))
 
-    def _note_name(self, part: object) -> None:
+    def _remember_name_if_deleted(self, part: object) -> None:
         if isinstance(part, PartitionSet) and part.deleting:
-            self._names[part.topic_id] = part.topic_name
-            if len(self._names) > _MAX_NAMES:
-                del self._names[next(iter(self._names))]
+            self._deleted_topic_names[part.topic_id] = part.topic_name
+            if len(self._deleted_topic_names) > _MAX_REMEMBERED_NAMES:
+                del self._deleted_topic_names[next(iter(self._deleted_topic_names))]
 
     async def poll(self) -> None:
         """Run the sweeps that are due, if this broker is the sweeper."""
@@ -118,7 +128,7 @@ class TopicSweeper:
         names: dict[UUID, str] = {}
         for topic_id in purged:
             if topic_id not in known:
-                names[topic_id] = self._names.pop(topic_id, "")
+                names[topic_id] = self._deleted_topic_names.pop(topic_id, "")
         first_sweep = _NextSweep(self._clock.monotonic(), SECOND_SWEEP_DELAY_S)
         if len(names) > _MAX_SINGLE_SWEEPS or not all(names.values()):
             self._schedule[None] = first_sweep
@@ -128,15 +138,18 @@ class TopicSweeper:
         self._purged = purged
 
     async def _sweep(self, topic: TopicKeys | None) -> bool:
-        """Run a sweep, schedule the next one, and return whether it succeeded."""
+        """Sweep one topic, or all purged topics if `topic` is None, and schedule the next sweep.
+
+        Returns False if a request to the bucket failed. The sweep then stays due, and all sweeps pause for a backoff.
+        """
         # Move the topic to the end, so that a sweep that keeps failing does not block the others.
         sweep = self._schedule.pop(topic)
         self._schedule[topic] = sweep
         try:
             if topic is None:
-                count = await sweep_purged(self._store, self._cluster_id, frozenset(self._purged))
+                found_objects = await sweep_purged(self._store, self._cluster_id, frozenset(self._purged))
             else:
-                count = await sweep_if_needed(self._store, topic)
+                found_objects = await sweep_if_needed(self._store, topic)
         except ObjectStoreError as error:
             self.failures += 1
             delay_s = self._backoff.next_s()
@@ -145,12 +158,13 @@ class TopicSweeper:
             return False
         self.sweeps += 1
         self._backoff.reset()
-        # The gate may only have deferred the deletions. The next sweep then finds the objects that are left.
-        if count and self._ownership.may_remove_objects:
-            self.deleted += count
-            logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
-        if sweep.delay_s is None and not count:
-            del self._schedule[topic]
+        # While another copy of the cluster may need the objects, deletions are deferred although they appear to succeed
+        # (see `gate`). They are not counted then, and the next sweep finds the objects that are left.
+        if found_objects and self._ownership.may_remove_objects:
+            self.deleted += found_objects
+            logger.info("swept purged topics from the bucket (objects deleted: %d)", found_objects)
+        if sweep.delay_s is None and not found_objects:
+            del self._schedule[topic]  # nothing has arrived for a whole interval
         elif sweep.delay_s is None or sweep.delay_s >= self._interval_s:
             self._schedule[topic] = _NextSweep(self._clock.monotonic() + self._interval_s, None)
         else:

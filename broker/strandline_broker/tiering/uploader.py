@@ -1,10 +1,20 @@
-"""Turns sealed segments into objects in the bucket.
+"""Copies sealed log segments into the bucket, as one object each.
 
-All archivers of a broker share one `SegmentUploader`, which limits concurrency and bandwidth. It streams each segment
-from disk, so only the indexes, the producer snapshot and the pieces in flight are held in memory.
+A segment is *sealed* once the log has rolled to a newer one. Each tiered partition has an *archiver* on its leader,
+which decides what to upload. All archivers of a broker share one `SegmentUploader`, so that the limits on concurrency
+and bandwidth apply to the broker as a whole. An upload has these steps:
 
-An upload succeeds only if the segment passed its verification, and the store confirmed its checksum or returned the
-same bytes (design 7.2).
+1. Wait for a free upload slot.
+2. Read the segment once, to compute a checksum of each piece.
+3. Verify the segment's batches and indexes.
+4. Add what a reader needs besides the batches: indexes, aborted transactions, leader epochs and the producer state.
+5. Stream the object to the store, and read it back unless the store confirms its checksum.
+
+Steps 3 and 5 check what they read against the checksums of step 2. Even a failing disk therefore cannot get one set of
+bytes verified and another uploaded. The segment is never held in memory as a whole.
+
+The result is an `Entry`, which the archiver adds to the partition's manifest, the list of its objects. Local records are
+deleted on the strength of that entry, which is why an upload is this careful. See design section 7.2.
 """
 
 from __future__ import annotations
@@ -61,7 +71,8 @@ def compaction_of(log: Log) -> Compaction:
     history = log.compaction
     superseded_below = history.superseded_below
     if history.source == NO_SOURCE:
-        # A replica's own cleaner reads only synced records, so a power failure cannot have lost the superseding ones.
+        # This replica compacted the log itself. Its cleaner reads only synced records, so a power failure cannot have lost
+        # a record that superseded another. All such records therefore lie below the log end.
         superseded_below = min(superseded_below, log.end_offset)
     return Compaction(superseded_below, history.offsets.removed_below, history.offsets.removals)
 
@@ -73,14 +84,19 @@ def stable_sealed_end(partition: Partition) -> int:
 
 
 SPACING_BYTES_PER_S = 128 << 20
-"""While upload slots are free, an upload starts when the previous one would have ended at this rate, or after 1 s."""
+"""Keeps uploads from starting together, which would delay producers.
+
+While upload slots are free, an upload starts when the previous one would have ended at this rate, or after 1 s at most.
+"""
+# While an upload computes its checksums, it pauses for `PAUSE_S` after every `PAUSE_EVERY_BYTES`, so that its CPU time
+# does not come in one burst.
 PAUSE_EVERY_BYTES = 1 << 20
 PAUSE_S = 0.016
 MAX_PAUSES = 128
-"""An upload pauses while it reads its segment, for about 2 s at most, so that its CPU time does not come in one burst."""
+"""Limits the pauses of one upload to about 2 s in total."""
 _RECENT_STATES = 4
-"""Rebuilt producer states that are kept per partition. Each concurrent upload continues from one of them."""
-_MAX_BACKLOGS = 10_000
+"""The number of results of `producers_at` that are cached per partition. Each concurrent upload continues from one."""
+_MAX_CACHED_PARTITIONS = 10_000
 """The number of partitions whose rebuilt producer states are kept."""
 
 
@@ -98,12 +114,14 @@ class SegmentUploader:
         bytes_per_second: int,
         pause: Callable[[float], None] = lambda _: None,
     ) -> None:
-        """`pause` is `Threads.pause`."""
+        """`pause` blocks a worker thread for some seconds (`Threads.pause`). `bytes_per_second` is 0 for no limit."""
         self._pause = pause
         self._clock = clock
         self.store = store
         self.store_checks = False
-        """Whether the store confirmed the checksum of the last upload."""
+        """Whether the store confirmed the checksum of the last upload. If so, the scrub need not read such objects in
+        full.
+        """
         # The rebuilt producer snapshots by offset, for each topic id, partition and leader epoch. The least recently used
         # partition comes first.
         self._producers: dict[tuple[bytes, int, int], dict[int, bytes]] = {}
@@ -111,7 +129,7 @@ class SegmentUploader:
         self.new_id = new_id
         self._slots = asyncio.Semaphore(max_uploads)
         self.read_slots = asyncio.Semaphore(max_uploads)
-        """Limits the objects that are read in full at a time to verify them, apart from uploads."""
+        """Limits how many stored objects the scrub reads in full at a time. These reads do not take upload slots."""
         self._max_uploads = max_uploads
         # The configured bandwidth limit, and the much higher rate that only keeps uploads from starting together.
         self._pace = Pace(bytes_per_second, clock)
@@ -128,38 +146,45 @@ class SegmentUploader:
         """
         log, wanted = partition.log, effect.segment
         async with self._slot(log, wanted.base_offset):
-            number = log.segment_of(wanted.base_offset)
-            segment = log.segments[number]
+            segment_index = log.segment_of(wanted.base_offset)
+            segment = log.segments[segment_index]
             is_cleaned = log.compaction.superseded_below > effect.start_offset
             if segment is log.active or segment.base_offset != wanted.base_offset or is_cleaned:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} has changed")
-            records = range(effect.start_offset, log.segments[number + 1].base_offset)
-            return await self._upload(partition, keys, number, records, is_partial=False)
+            records = range(effect.start_offset, log.segments[segment_index + 1].base_offset)
+            return await self._upload(partition, keys, segment_index, records, is_partial=False)
 
     async def upload_range(
         self, partition: Partition, keys: PartitionKeys, effect: UploadRange
     ) -> RangeUploaded:
-        """Upload a compacted log from an offset to the end of its segment. Raises as `upload` does."""
+        """Upload the part of a compacted log from `effect.start_offset` to the end of that segment.
+
+        The result also says how far the log was compacted when the upload began. Raises as `upload` does.
+        """
         log, start = partition.log, effect.start_offset
         async with self._slot(log, start):
-            number = log.segment_of(start)
+            segment_index = log.segment_of(start)
             if not log.segments[0].base_offset <= start < stable_sealed_end(partition):
                 raise _not_sealed(log, start)
             compaction = compaction_of(log)
-            records = range(start, log.segments[number + 1].base_offset)
-            entry = await self._upload(partition, keys, number, records, is_partial=True)
+            records = range(start, log.segments[segment_index + 1].base_offset)
+            entry = await self._upload(partition, keys, segment_index, records, is_partial=True)
             return RangeUploaded(effect, entry, compaction)
 
     async def upload_again(self, partition: Partition, keys: PartitionKeys, start: int, end: int) -> Entry:
-        """Upload uncleaned records from `start` up to `end` or to the end of their segment. Raises as `upload` does."""
+        """Upload the records from `start` to `end` once more, to replace a missing or damaged object.
+
+        The upload stops at the end of the segment that contains `start`, so the caller must check the entry's range. The
+        records must not have been compacted. Raises as `upload` does.
+        """
         log = partition.log
         async with self._slot(log, start):
-            number = log.segment_of(start)
+            segment_index = log.segment_of(start)
             uncleaned_from = max(log.start_offset, log.compaction.superseded_below)
-            if start < uncleaned_from or log.segments[number] is log.active:
+            if start < uncleaned_from or log.segments[segment_index] is log.active:
                 raise _not_sealed(log, start)
-            end = min(end, log.segments[number + 1].base_offset)
-            return await self._upload(partition, keys, number, range(start, end), is_partial=True)
+            end = min(end, log.segments[segment_index + 1].base_offset)
+            return await self._upload(partition, keys, segment_index, range(start, end), is_partial=True)
 
     def forget(self, partition: Partition, leader_epoch: int) -> None:
         """Free the rebuilt producer states of an epoch that has ended."""
@@ -167,8 +192,12 @@ class SegmentUploader:
 
     @asynccontextmanager
     async def _slot(self, log: Log, offset: int) -> AsyncIterator[None]:
-        """Wait for the turn of the segment that contains `offset`, and translate the errors of the upload."""
-        # Without the producer snapshot that the roll has queued, a thread would rebuild it and compete for the GIL.
+        """Hold an upload slot for the segment that contains `offset`.
+
+        Within the block, errors of the local disk become KafkaError, and errors of the bucket become RemoteUnavailable.
+        """
+        # Rolling the segment queued a write of the producer snapshot. Wait for it, because otherwise a thread would have
+        # to rebuild the snapshot from the log, and would compete with the event loop for the GIL.
         await log.changes.wait()
         async with self._slots:
             self.in_flight += 1
@@ -186,22 +215,30 @@ class SegmentUploader:
                 self.in_flight -= 1
 
     async def _upload(
-        self, partition: Partition, keys: PartitionKeys, number: int, records: range, *, is_partial: bool
+        self,
+        partition: Partition,
+        keys: PartitionKeys,
+        segment_index: int,
+        records: range,
+        *,
+        is_partial: bool,
     ) -> Entry:
-        """Upload records of the segment at index `number` of the log, and return their entry.
+        """Upload records of the segment at index `segment_index` of the log, and return their entry.
 
         The object normally holds the whole segment, and its entry points at the first wanted batch. With `is_partial`, the
         object omits the earlier batches.
         """
         log, leader_epoch = partition.log, partition.leader_epoch
-        segment, start, end = log.segments[number], records.start, records.stop
-        # The index is valid only until the first await, because retention may remove earlier segments.
-        is_clipped = end < log.segments[number + 1].base_offset
+        segment, start, end = log.segments[segment_index], records.start, records.stop
+        # A clipped upload ends before its segment does. Find that out now, because retention may remove earlier segments
+        # during any await, which invalidates `segment_index`.
+        is_clipped = end < log.segments[segment_index + 1].base_offset
         if segment.damage:
             await self._verify(log, segment)
         start_position = await self._position_of(log, segment, start)
         end_position = await self._position_of(log, segment, end) if is_clipped else segment.size
-        # Damage that passes the verification lies below the log start, and must stay out of the object.
+        # A damaged segment passes the verification only if the damage lies below the log start. The object must not
+        # contain that damage, so it then omits the earlier batches too.
         skipped_bytes = start_position if is_partial or segment.damage else 0
         source = FileSource(segment.file, end_position - skipped_bytes, skipped_bytes)
         # The verification and the upload both enforce these checksums, so they read the same bytes even from a bad disk.
@@ -250,11 +287,13 @@ class SegmentUploader:
         return entry
 
     def _pause_if_alone(self) -> None:
-        """Pause unless another upload is due, so that pauses never cause a backlog. Blocks."""
+        """Block the calling thread briefly, unless the pause could hold up another upload."""
         if self.in_flight == 1 and self._max_uploads > 1:
             self._pause(PAUSE_S)
 
     async def _position_of(self, log: Log, segment: Segment, offset: int) -> int:
+        """Return the byte position of the batch with `offset` in the segment's file, without blocking on the disk."""
+
         def locate() -> int:
             if segment not in log.segments:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} has changed")
@@ -264,21 +303,24 @@ class SegmentUploader:
         try:
             return await log.when_cached(locate)
         except CorruptBatch:
-            await self._verify(log, segment)  # reports the damage
+            await self._verify(log, segment)  # records the damage, which starts its repair
             raise
 
     async def _verify(self, log: Log, segment: Segment, file: GuardedFile | None = None) -> None:
-        """Verify a segment's batches and indexes. Damage starts its repair. Raises KafkaError, OSError, SourceFailed."""
+        """Verify a segment's batches and indexes, reading them through `file` if it is given.
+
+        If damage is found, this also starts the segment's repair. Raises KafkaError, OSError, SourceFailed.
+        """
         if not await verify_segment(log, segment, self.executor, file):
             what = "is damaged and waits for its repair" if segment.damage else "has changed"
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} {what}")
 
     def _recent_producers(self, partition: Partition) -> dict[int, bytes]:
-        """Return the producer states that the uploads of this epoch have rebuilt most recently, by offset."""
+        """Return the partition's cache for `producers_at`. This may evict the least recently used partition's cache."""
         key = (partition.topic_id, partition.index, partition.leader_epoch)
         states = self._producers.pop(key, {})
         self._producers[key] = states  # it is now the most recently used
-        if len(self._producers) > _MAX_BACKLOGS:
+        if len(self._producers) > _MAX_CACHED_PARTITIONS:
             del self._producers[next(iter(self._producers))]
         return states
 
@@ -310,13 +352,16 @@ def producers_at(
     offset: int,
     rebuilt: dict[int, bytes] | None = None,
 ) -> bytes:
-    """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
+    """Return the encoded producer state at `offset`, which lies in the last of `segments`. Blocks.
 
-    If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
-    producers that wrote only before the oldest segment are unknown, as after an alignment. Raises OSError, CorruptBatch.
+    A replica that starts from an object needs this state to recognize duplicate batches and open transactions.
+    `snapshots` are the offsets at which the log has a snapshot file. If there is none at `offset`, the state is rebuilt
+    by replaying the log from an older snapshot. Without any usable snapshot, the replay starts at the oldest segment,
+    and producers that wrote only before it are unknown.
 
-    A log keeps only its newest snapshots. `rebuilt` holds the results of earlier calls by offset and is updated, so that
-    the uploads of a backlog replay each segment once.
+    A log keeps only its newest snapshots, so each upload of a backlog would replay the log from the start. To avoid
+    that, the result is added to the cache `rebuilt`, by offset, and later calls use it like a snapshot. Raises OSError,
+    CorruptBatch.
     """
     rebuilt = {} if rebuilt is None else rebuilt
     producers = ProducerState()
@@ -349,7 +394,8 @@ def _replay(producers: ProducerState, log: Log, segments: list[Segment], start: 
     """Apply the batches that begin in [start, end) to the producer state. Raises OSError, CorruptBatch."""
     first = max(bisect_right(segments, start, key=lambda segment: segment.base_offset) - 1, 0)
     for segment in segments[first:]:
-        # Damage below the log start is skipped, because deleting lost records is how an administrator unblocks the uploads.
+        # An administrator unblocks the uploads of a damaged log by deleting the lost records. Damage below the log start
+        # must therefore be skipped. Any other damage fails the replay.
         is_damage_deleted = all(damaged.end_offset <= log.start_offset for damaged in segment.damage)
         headers = segment.intact_headers() if is_damage_deleted else segment.headers()
         for position, header in sharing_gil(headers):
@@ -374,7 +420,11 @@ class FileSource:
 
 
 class GuardedFile:
-    """A `ReadableFile` that takes the bytes from `position` on from `content`, which enforces their checksums."""
+    """A `ReadableFile` through which the verification reads exactly the bytes that will be uploaded.
+
+    The uploaded range begins at `position`. Reads within it go through `content`, which fails if the disk returns other
+    bytes than those that it checksummed. Reads before and after that range go directly to `file`.
+    """
 
     __slots__ = ("_content", "_file", "_pieces", "_pieces_start", "_position", "path")
 

@@ -1,8 +1,19 @@
-"""One attempt of the writer to take a restore point: runs the steps on all leaders, and decides what is covered.
+"""Runs one attempt to take a restore point, on the broker that coordinates the points (the *writer*).
 
-`participant` describes the steps. A partition is *uncovered* if the point has no consistent state of it, for example
-because it is offline or its leader changed during the attempt. An uncovered internal partition fails the attempt. Any other
-uncovered partition is listed in the point with its reason, if the writer permits that.
+A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. An
+`Attempt` assigns each partition to its leader, and sends the steps that `participant` describes to all leaders. It waits
+for every response before the next step. It also confirms that no leader was replaced meanwhile.
+
+A partition is *uncovered* if the point has no consistent state of it, for example because it is offline. The consequence
+depends on the partition:
+
+| uncovered partition | result |
+|---|---|
+| of an internal topic | the attempt fails with `AttemptError` |
+| one that the writer insists on | the attempt fails with `CoverageError` |
+| any other | the point lists it with the reason, and a restore uses its newest uploaded state |
+
+A *slice* is one PartitionSet, which holds the leaders and epochs of up to `SLICE_SIZE` partitions of a topic.
 """
 
 from __future__ import annotations
@@ -35,7 +46,10 @@ if TYPE_CHECKING:
 
 LIST_TIMEOUT_S = 10.0
 FOLLOWING = "copied by a mirror"
-"""A point would abort open transactions, which the mirror's source may still commit."""
+"""The reason for leaving out a topic that a mirror is filling.
+
+A restore to a point aborts the open transactions, but the mirror's source may still commit them.
+"""
 # Partitions that are encoded into requests before other tasks get a turn.
 _ENCODED_PER_STEP = 1_000
 
@@ -45,14 +59,16 @@ class CoverageError(AttemptError):
 
 
 class _Role(NamedTuple):
-    """A partition's leader and epoch. `excluded` is why no point covers its topic, or an empty string."""
+    """The facts about a partition that must not change during an attempt."""
 
     leader: int
     leader_epoch: int
     excluded: str
+    """Why points never cover the partition's topic (`FOLLOWING` or `OPTED_OUT`), or an empty string if they do."""
 
 
 def _roles(part: PartitionSet | None) -> dict[PartitionId, _Role]:
+    """Return the role of each partition in a slice. A missing slice has no partitions."""
     if part is None:
         return {}
     excluded = FOLLOWING if is_following(part.config) else ""
@@ -65,7 +81,11 @@ def _roles(part: PartitionSet | None) -> dict[PartitionId, _Role]:
 
 
 class _Assigned(Mapping[PartitionId, int]):
-    """The leader epochs of one broker's partitions. It stores no keys, which the garbage collector would have to scan."""
+    """The leader epoch of each partition that one broker must cover.
+
+    A plain dict would keep a key tuple for every partition, which the garbage collector would have to scan. This mapping
+    nests the epochs by topic instead.
+    """
 
     def __init__(self) -> None:
         self._topics: dict[UUID, dict[int, int]] = {}
@@ -86,7 +106,11 @@ class _Assigned(Mapping[PartitionId, int]):
 
 
 class Attempt:
-    """After `run`, `brokers` have stored their parts, and `topics` and `uncovered` are those of the point."""
+    """One attempt to take a point. It reads the view when it is created, and can be run once.
+
+    After `run`, each broker in `brokers` has stored its part of the point in the bucket. The caller then stores the
+    point itself, with `topics` and with `uncovered`, which maps each uncovered partition to the reason.
+    """
 
     def __init__(
         self,
@@ -110,7 +134,7 @@ class Attempt:
         self._may_omit = may_omit
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
-        self._slices = self._read_view()
+        self._slices = self._capture_view()
         self.brokers: tuple[int, ...] = ()
 
     async def run(self, interval_ms: int) -> None:
@@ -118,19 +142,23 @@ class Attempt:
         try:
             await self._prepare(interval_ms)
             for step in (Step.HOLD, Step.OFFSETS, Step.CUT, Step.RELEASE):
-                await self._send(step, self.brokers)
+                await self._send_step(step, self.brokers)
             await self._verify()
             pending: Collection[int] = self.brokers
             while pending:
-                responses = await self._send(Step.COLLECT, pending)
+                responses = await self._send_step(Step.COLLECT, pending)
                 pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
         except AttemptError:
             request = Request(Step.ABANDON, self._name)
             await asyncio.gather(*(self._links.send(broker_id, request) for broker_id in self.brokers))
             raise
 
-    def _read_view(self) -> _Slices:
-        """Return the slices, and note the topics. Slices are immutable, so they can be read in steps afterwards."""
+    def _capture_view(self) -> _Slices:
+        """Bring `topics` up to date with the view, and return the view's current slices.
+
+        Deleted topics are removed from `topics`. Slices are immutable, so the caller can iterate over the result across
+        awaits while the view changes.
+        """
         view = self._view
         for topic in view.topics.values():
             known = self.topics.get(topic.topic_id, PointTopic("", 0))
@@ -145,7 +173,7 @@ class Attempt:
             if part.topic_id not in view.purged_ids
         }
 
-    def _missing(self) -> Iterator[PartitionId]:
+    def _partitions_without_slice(self) -> Iterator[PartitionId]:
         """Yield the partitions of the point's topics that no slice has."""
         for topic_id, topic in self.topics.items():
             for first in range(0, topic.partitions, SLICE_SIZE):
@@ -155,12 +183,14 @@ class Attempt:
                     yield topic_id, index
 
     async def _prepare(self, interval_ms: int) -> None:
+        """Assign each partition to its leader, set `brokers` to those leaders, and send them Prepare."""
         assigned: dict[int, _Assigned] = defaultdict(_Assigned)
-        omitted = dict.fromkeys(self._missing(), "its PartitionSet is missing")
+        omitted = dict.fromkeys(self._partitions_without_slice(), "its PartitionSet is missing")
         async for part in in_steps(self._slices.values()):
             for key, role in _roles(part).items():
-                # The lookup adds the leader even if no partition is assigned to it. A topic that opted out may have older
-                # objects, whose deletion also waits for its leader's Prepare.
+                # This lookup creates the leader's entry even if no partition gets assigned to it, and that is intended. A
+                # topic that opted out may still have older objects, which its leader can delete only after it has received
+                # a Prepare.
                 leaders_partitions = assigned[role.leader]
                 if role.excluded:
                     omitted[key] = role.excluded
@@ -170,7 +200,7 @@ class Attempt:
                     leaders_partitions.add(key, role.leader_epoch)
         assigned.pop(NO_LEADER, None)
         self.brokers = tuple(sorted(assigned))
-        self._omit(omitted)
+        self._leave_uncovered(omitted)
         await self._exchange(
             {
                 broker_id: Request(Step.PREPARE, self._name, assigned[broker_id], interval_ms, self._previous)
@@ -179,7 +209,11 @@ class Attempt:
         )
 
     async def _verify(self) -> None:
-        """Compare the assigned leader epochs with a consistent list, which shows whether a broker was deposed."""
+        """Leave uncovered the partitions that changed their leader or were created during the attempt.
+
+        A deposed leader may not know of its successor, and would have cut a log that lacks the newest records. The view
+        may lag as well, so it is first refreshed with a consistent list from the cluster store. Raises AttemptError.
+        """
         try:
             async with asyncio.timeout(LIST_TIMEOUT_S + self._view.list_allowance_s):
                 is_fresh = await self._view.refresh(PARTITION_SET)
@@ -187,10 +221,10 @@ class Attempt:
             is_fresh = False
         if not is_fresh:
             raise AttemptError("the PartitionSets cannot be listed")
-        current = self._read_view()
+        current = self._capture_view()
         changed = await self._changed_partitions(current)
         new = await self._new_partitions(current)
-        self._omit(changed | new)
+        self._leave_uncovered(changed | new)
 
     async def _changed_partitions(self, current: _Slices) -> dict[PartitionId, str]:
         """Return the partitions whose role differs from the one at the start of the attempt, with the reason."""
@@ -214,14 +248,19 @@ class Attempt:
                 new[key] = role.excluded or "just created"
         return new
 
-    async def _send(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
+    async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
         return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))
 
     async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Response]:
-        """Send the requests at the same time, and wait for all responses. Raises AttemptError."""
+        """Send each broker its request concurrently, and return the responses by broker id.
+
+        The partitions that a response reports as uncovered are added to `uncovered`. Raises AttemptError if a broker
+        fails, or if the point needs one of those partitions.
+        """
 
         async def send(broker_id: int, earlier_partitions: int) -> Response:
-            # Encoding the partitions of all brokers in one step would block the event loop.
+            # Encoding the requests of all brokers in one iteration would block the event loop. Each request therefore
+            # yields to the loop in proportion to the partitions in the requests before it.
             for _ in range(earlier_partitions // _ENCODED_PER_STEP):
                 await asyncio.sleep(0)
             return await self._links.send(broker_id, requests[broker_id])
@@ -236,10 +275,10 @@ class Attempt:
             if response.error:
                 raise AttemptError(f"broker {broker_id} failed, because {response.error}")
         for response in responses.values():
-            self._omit(response.uncovered)
+            self._leave_uncovered(response.uncovered)
         return responses
 
-    def _omit(self, reasons: Mapping[PartitionId, str]) -> None:
+    def _leave_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
         """Leave partitions uncovered. Raises AttemptError if the point needs one of them."""
         if reasons:
             self.uncovered = {**reasons, **self.uncovered}  # a partition keeps its first reason

@@ -1,10 +1,16 @@
-"""Freezes the partitions that one broker leads, cuts them, and waits until the bucket has each cut (design 7.8).
+"""Fixes where a restore point ends in each partition of this broker, and waits until the bucket has those records.
+
+A partition's *cut* is its log end offset and its open transactions at the moment of the point. Before the cut, the
+partition is *frozen*: producers continue, but retention and compaction remove nothing that the point may need. The
+partition is *covered* once a stored manifest, the list of its objects in the bucket, reaches the cut. `participant`
+drives these transitions for the steps of an attempt (design section 7.8):
 
     frozen --Cut--> cut --a stored manifest reaches the cut--> covered
        |             |
        +-------------+--leadership lost, or the upload takes too long--> uncovered
 
-A partition is unfrozen as soon as it is covered or uncovered. The archivers do all the writing.
+A partition is unfrozen as soon as it is covered or uncovered. This module uploads nothing itself. It rolls the
+active segment, and leaves the upload to the partition's `Archiver`.
 """
 
 from __future__ import annotations
@@ -28,12 +34,14 @@ LEADER_CHANGED = "the leader changed"
 NOT_SERVING = "the leader is not serving"
 AWAITS_REPAIR = "the open transactions are unknown until damaged records are repaired"
 BLOCKED_SHARE = 0.25
+"""A partition whose upload is blocked is left uncovered after this share of the interval between points."""
 MAX_BLOCKED_S = 900.0
-"""A partition is left uncovered if its upload is blocked after this share of the interval, or after this time."""
+"""The upper limit of that wait, for long intervals."""
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""
 POLL_INTERVAL_S = 0.2
-_SLICE_S = 0.002
+_YIELD_AFTER_S = 0.002
+"""How long a pass over the partitions may run before it lets other tasks use the event loop."""
 
 
 class PartitionCuts:
@@ -82,7 +90,7 @@ class PartitionCuts:
         """Return when every partition is covered or uncovered."""
         began = self._clock.monotonic()
         while self._frozen:
-            slice_end = self._clock.monotonic() + _SLICE_S
+            yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             for key, archiver in list(self._frozen.items()):
                 now = self._clock.monotonic()
                 problem = self._advance(key, archiver)
@@ -90,13 +98,17 @@ class PartitionCuts:
                     self._leave_uncovered(key, problem)
                 elif key in self._frozen and now > began + max(interval_s, MIN_UPLOAD_LIMIT_S):
                     self._leave_uncovered(key, "the upload took too long")
-                if now >= slice_end:
+                if now >= yield_at:
                     await asyncio.sleep(0)
-                    slice_end = self._clock.monotonic() + _SLICE_S
+                    yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             await asyncio.sleep(POLL_INTERVAL_S if self._frozen else 0)
 
     def _advance(self, key: PartitionId, archiver: Archiver) -> str:
-        """Roll the active segment and check the manifest. Return what blocks the upload, or an empty string."""
+        """Mark a partition as covered or uncovered if that is decided, and otherwise push its upload forward.
+
+        Returns what blocks the upload. An empty string means that the partition is decided, or that its upload can
+        proceed.
+        """
         if not self._is_serving(key, archiver):
             self._leave_uncovered(key, LEADER_CHANGED)
             return ""
@@ -108,11 +120,15 @@ class PartitionCuts:
         elif manifest is not None and manifest.end_offset >= cut.end_offset:
             self.covered[key] = cut._replace(manifest=manifest.name)
         else:
-            return self._roll(archiver, cut)
+            return self._hasten_upload(archiver, cut)
         self._unfreeze(key)
         return ""
 
-    def _roll(self, archiver: Archiver, cut: Cut) -> str:
+    def _hasten_upload(self, archiver: Archiver, cut: Cut) -> str:
+        """Roll the segment that contains the cut, because only sealed segments are uploaded.
+
+        Returns what blocks the upload of that segment, or an empty string.
+        """
         partition, log = archiver.partition, archiver.partition.log
         try:
             if archiver.copies and log.active.base_offset < cut.end_offset:

@@ -1,9 +1,14 @@
-"""Keeps the pins of a broker's archivers current, so that they delete no object that a restore point needs (design 7.8).
+"""Keeps a broker from deleting objects in the bucket that the newest restore point still needs (design section 7.8).
 
-An object is *condemned* once the partition's manifest no longer references it. The newest restore point may still need it,
-so each archiver has `Pins` that say which condemned objects it may delete. A new archiver may delete none.
+The *archiver* of a partition uploads its segments, and lists the objects in a manifest. When retention or compaction
+drops an object from the manifest, the object is *condemned*. The newest restore point may name an older manifest that
+still has the object, so the deletion must wait for a newer point. Each archiver tracks this in its `Pins`:
 
-A cluster without points pays one read of ClusterState after each change of leadership.
+    condemned --an attempt to take a point begins--> marked --that attempt's point is stored--> deletable
+
+`PinKeeper` tells all archivers of a broker about these events. If points are off, every condemned object is deletable. A
+new archiver does not know whether they are, and deletes nothing until it is told. A cluster without points therefore
+pays one read of ClusterState after each change of leadership.
 """
 
 from __future__ import annotations
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MIN_UPDATE_INTERVAL_S = 0.5
+"""The pause after each update, so that a burst of new archivers shares few reads of ClusterState."""
 
 
 class PinKeeper:
@@ -38,6 +44,9 @@ class PinKeeper:
         self._view = view
         self._store = store
         self._changed = asyncio.Event()
+        """Wakes `run`. It is set when an archiver starts, an attempt begins, ClusterState changes or an update must be
+        retried.
+        """
         tiering.on_archiver = self._pin_all_objects
         view.on_change(self._on_change)
 
@@ -52,7 +61,9 @@ class PinKeeper:
     def mark(self, attempt: PointName, stored: PointName) -> None:
         """Mark the objects that are condemned now. They become deletable when the point of `attempt` is stored.
 
-        The previous point is `stored`. If attempts follow each other without a pause, the view learns that too late.
+        `stored` is the previous point, which releases the objects that were marked for it. Normally the view reports
+        that point. But if attempts follow each other without a pause, the new marks would replace the old ones before it
+        does.
         """
         for archiver in self._tiering.all_archivers():
             pins = archiver.pins.with_point(stored)
@@ -89,7 +100,8 @@ class PinKeeper:
         ]
         if not waiting:
             return
-        # The view may be older than the election, because watches of different kinds are not ordered.
+        # The view is not proof enough. Watches of different kinds are not ordered, so the view may show this broker as a
+        # partition's new leader, and yet have a ClusterState from before points were turned on.
         obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
         if not points_of(ClusterState.from_object(obj)).protects:
             for archiver, before_read in waiting:

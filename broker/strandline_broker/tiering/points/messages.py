@@ -1,4 +1,10 @@
-"""The inter-broker request with which the writer of restore points runs an attempt. Both bodies are JSON objects."""
+"""The messages that brokers exchange to take a restore point, and the connections that carry them.
+
+One broker, the *writer*, takes a point by sending a series of steps to all partition leaders. One such series is an
+*attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
+`Response`. Both are JSON objects in a Kafka frame with Strandline's own API key, `RESTORE_POINT_KEY`, which only the
+inter-broker listener serves.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +28,11 @@ if TYPE_CHECKING:
 
 REQUEST_TIMEOUT_S = 5.0
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError)
+"""What decoding raises for invalid JSON, and for JSON of the wrong shape."""
 
 
 class AttemptError(Exception):
-    """The attempt cannot produce a point. The text is a clause that says why."""
+    """The attempt cannot produce a point. The text says why, as a clause that fits into a longer message."""
 
 
 class Step(StrEnum):
@@ -38,6 +45,7 @@ class Step(StrEnum):
     RELEASE = "Release"
     COLLECT = "Collect"
     ABANDON = "Abandon"
+    """From the writer after a failure: end the attempt, whichever step it has reached."""
     RENEW = "Renew"
     """From any broker to the writer: take a point now."""
 
@@ -47,12 +55,15 @@ class Request(NamedTuple):
 
     step: Step
     name: PointName
+    """The name that the point will have. It identifies the attempt, and a later attempt has a higher name."""
     assigned: Mapping[PartitionId, int] = MappingProxyType({})
     """The leader epoch of each partition that the recipient must cover."""
     interval_ms: int = 0
-    """The interval between points."""
+    """The interval between points, from which the recipient derives how long it waits for uploads."""
     stored: PointName = PointName(0, 0)
-    """The highest stored point."""
+    """The newest point in the bucket, or (0, 0) if there is none. The recipient may delete what only older points
+    needed.
+    """
 
     def encode(self) -> bytes:
         """Return the request's body."""
@@ -116,10 +127,14 @@ Connect: TypeAlias = "Callable[[int], Awaitable[PeerConnection]]"
 
 
 class Links:
-    """Sends requests to brokers, one at a time to each. Nothing is resent, so no step runs twice."""
+    """The connections to the other brokers for one attempt.
+
+    Each connection is opened on first use, and stays open until `close`. The caller sends one request at a time to each
+    broker. Nothing is resent after a failure, so no step runs twice.
+    """
 
     def __init__(self, own_id: int, serve: Serve, connect: Connect) -> None:
-        """`serve` handles the requests to this broker."""
+        """`serve` handles the requests to this broker itself, which bypass the network. `connect` takes a broker id."""
         self._own_id = own_id
         self._serve = serve
         self._connect = connect

@@ -12,8 +12,17 @@ the *writer*, sends these steps to all leaders:
 | Release | lets the commits continue |
 | Collect | uploads the partitions and stores its *part* of the point; the writer repeats this step until that is done |
 
-The steps run in this order. An error, Abandon, a newer attempt and a silent writer all end the attempt, which releases the
-commits and unfreezes the partitions.
+A transaction commits by writing a *marker* to each of its partitions. Between Hold and Release, no broker is in the middle
+of that, so the ends of all partitions agree on which transactions are committed. Offsets comes before Cut, so that the
+results of the records that a group has consumed are in the logs before any log is cut. Only commits wait during the hold.
+Aborts, produce requests and fetches continue, and the slow uploads come after it.
+
+To *pin* an object is to keep it from being deleted (`deletions`). A *frozen* partition loses no records to retention or
+compaction. A partition of which the point gets no consistent state is reported to the writer as *uncovered*. That
+includes a partition whose commit marker is still missing when Hold stops waiting.
+
+The steps run in the order of the table. The attempt ends early if a step fails, the writer sends Abandon, a newer attempt
+begins, or the writer stops sending requests. Ending it releases the commits and unfreezes the partitions.
 """
 
 from __future__ import annotations
@@ -44,6 +53,7 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 HOLD_LIMIT_S = 1.0
+"""The longest time for which commits are parked. The hold then ends by itself, and the attempt fails at Release."""
 MARKERS_LIMIT_S = 0.5
 """How long the hold waits for the markers of earlier commits."""
 STUCK_COMMIT_MS = 2_000
@@ -51,6 +61,7 @@ STUCK_COMMIT_MS = 2_000
 WRITER_TIMEOUT_S = 15.0
 """An attempt ends after this long without a request."""
 COLLECT_WAIT_S = 1.0
+"""How long one Collect request waits for the uploads before it tells the writer to repeat the request."""
 _MARKERS_POLL_S = 0.001
 _ORDER = tuple(Step)
 
@@ -97,17 +108,18 @@ class Participant:
         self._clock = clock
         self._attempt: _Attempt | None = None
         # The name of the newest attempt that was prepared, so that a late Prepare cannot restart an older one.
-        self._highest = PointName(0, 0)
+        self._newest_prepared = PointName(0, 0)
         self._timeout: asyncio.TimerHandle | None = None
 
     async def serve(self, request: Request) -> Response:
-        """Run one step."""
-        if request.step is Step.PREPARE and request.name > self._highest:
+        """Run the requested step, and return its outcome. A step that is out of order gets an error and does not run."""
+        if request.step is Step.PREPARE and request.name > self._newest_prepared:
             self.end_attempt()
-            self._highest = request.name
+            self._newest_prepared = request.name
             self._attempt = _Attempt(request, PartitionCuts(self._tiering, self._clock))
-        elif not self._is_next(request):
-            if request.step is Step.ABANDON and request.name == self._highest:
+        elif not self._is_next_step(request):
+            # Abandon is never the next step, so it is handled here. The writer ignores the response to it.
+            if request.step is Step.ABANDON and request.name == self._newest_prepared:
                 self.end_attempt()
             return Response(error="it has ended the attempt, or has restarted")
         attempt = self._attempt
@@ -123,7 +135,8 @@ class Participant:
                 self.end_attempt()
             return Response(error=str(error))
 
-    def _is_next(self, request: Request) -> bool:
+    def _is_next_step(self, request: Request) -> bool:
+        """Whether the request continues the current attempt in the right order. Only Collect may be repeated."""
         attempt = self._attempt
         if attempt is None or attempt.name != request.name:
             return False
@@ -161,6 +174,11 @@ class Participant:
         return Response()
 
     def _prepare(self, attempt: _Attempt, request: Request) -> None:
+        """Pin the objects, and freeze the assigned partitions.
+
+        Partitions of internal topics are not frozen. Their state is in a coordinator, whose `Slot` is noted for the
+        later steps.
+        """
         self._pins.mark(attempt.name, request.stored)
         active: list[Slot[Any]] = [*self._offset_slots(), *self._transactions.active_slots()]
         slots = {(UUID(bytes=slot.partition.topic_id), slot.partition.index): slot for slot in active}
@@ -168,7 +186,8 @@ class Participant:
             if key in slots and slots[key].epoch == leader_epoch:
                 attempt.slots[key] = slots[key]
             else:
-                # An internal partition has no archiver, so it is reported as uncovered.
+                # An internal partition gets here if its coordinator is not active in the assigned epoch. It has no
+                # archiver, so `freeze` reports it as uncovered.
                 attempt.partitions.freeze(key, leader_epoch)
 
     async def _hold(self) -> Response:
@@ -196,7 +215,11 @@ class Participant:
         )
 
     def _ids_of(self, partition: TxnPartition) -> list[PartitionId]:
-        """Return the partitions that a transaction may mean. A name without an id may also mean a deleted topic."""
+        """Return the ids of the partitions to which an entry of a transaction may refer.
+
+        An entry without a topic id has only a name. It may then refer to the current topic or to any deleted topic of
+        that name.
+        """
         if partition.has_id:
             return [(partition.topic_id, partition.partition)]
         visible = self._view.topic_by_name(partition.topic)
@@ -220,6 +243,10 @@ class Participant:
         _check_coordinators(attempt)
 
     async def _collect(self, attempt: _Attempt) -> Response:
+        """Start storing this broker's part, unless an earlier Collect has done so, and wait briefly for the result.
+
+        The attempt ends once the result is known. Until then, the response tells the writer to repeat the step.
+        """
         if attempt.storing is None:
             attempt.storing = asyncio.get_running_loop().create_task(self._store_part(attempt))
         await asyncio.wait([attempt.storing], timeout=COLLECT_WAIT_S)
@@ -248,7 +275,11 @@ class Participant:
 
 
 def _check_coordinators(attempt: _Attempt) -> None:
-    """Raise AttemptError if a coordinator was unloaded. Its successor may send markers that no hold has waited for."""
+    """Raise AttemptError if this broker has lost one of the coordinators that it had at Prepare.
+
+    The coordinator's successor is not part of the hold, so it may have sent commit markers while the partitions were
+    cut.
+    """
     for slot in attempt.slots.values():
         if slot.phase is not Phase.ACTIVE or not slot.leading or slot.broken:
             raise AttemptError(f"it no longer coordinates {slot.partition.topic}-{slot.partition.index}")

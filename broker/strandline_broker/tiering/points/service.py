@@ -1,4 +1,15 @@
-"""Connects one broker's parts of restore points with each other and with the inter-broker listener."""
+"""Assembles everything that one broker does for restore points, and runs its background tasks.
+
+A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. Every
+broker has the same three components:
+
+- `PointWriter` decides when to take a point, and sends the steps to all brokers. It is active only on the *writer*, the
+  broker that leads partition 0 of `__consumer_offsets`.
+- `Participant` runs those steps for the partitions that this broker leads.
+- `PinKeeper` delays the deletion of objects that the newest point still needs.
+
+`RestorePoints` also receives the requests of other brokers from the inter-broker listener.
+"""
 
 from __future__ import annotations
 
@@ -39,14 +50,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 RENEWAL_INTERVAL_S = 5.0
-"""Repairs cause at most one point per broker in this time."""
+"""How often a broker checks whether it has repaired objects. However many it has, it requests one new point per check."""
 _RESPONSE_HEADER = struct.Struct(">ii")
 """The size of the rest of the frame, and the correlation id."""
 _CORRELATION_ID_BYTES = 4
 
 
 class RestorePoints:
-    """The restore points of one broker. Create it before the broker leads a partition."""
+    """The restore point service of one broker.
+
+    Create it before the broker leads a partition, because it must pin a partition's objects before any can be deleted.
+    """
 
     def __init__(
         self,
@@ -63,7 +77,7 @@ class RestorePoints:
         clock: Clock,
         rng: random.Random,
     ) -> None:
-        """`writer_epoch` returns the epoch of the cluster record if this broker writes it."""
+        """`writer_epoch` returns this broker's epoch as the writer, or None while another broker is the writer."""
         self._tiering = tiering
         self._view = view
         self._tasks = tasks
@@ -100,7 +114,7 @@ class RestorePoints:
         self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
 
     def handle(self, header: RequestHeader, frame: memoryview) -> Pending:
-        """Handle a request of another broker. Raises DecodeError."""
+        """Start serving another broker's request, and return the placeholder for its response. Raises DecodeError."""
         pending = Pending(mute=True)
         request = Request.decode(frame[header.body_offset :])
         self._tasks.spawn(self._respond(request, header.correlation_id, pending))
@@ -112,12 +126,14 @@ class RestorePoints:
         pending.complete(_RESPONSE_HEADER.pack(_CORRELATION_ID_BYTES + len(body), correlation_id) + body)
 
     async def _serve(self, request: Request) -> Response:
+        """Pass Renew, which asks for a new point, to the writer, and every other request to the participant."""
         if request.step is not Step.RENEW:
             return await self.participant.serve(request)
         self.writer.request()
         return Response()
 
     async def _scrub_points(self) -> None:
+        """Periodically check that a restore could still use the newest point. Only the writer's check does anything."""
         while True:
             await asyncio.sleep(self._scrub_interval_s)
             try:

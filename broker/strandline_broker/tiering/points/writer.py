@@ -1,11 +1,24 @@
-"""Decides when to take or withdraw a restore point, stores it, and announces it on ClusterState (design 7.8).
+"""Decides when to take a restore point, stores the point in the bucket, and announces it to the cluster.
 
-Only the writer of the cluster record does this, so (epoch, sequence) orders the points. In each *turn*, the writer runs an
-`Attempt` on all leaders. While a point is announced, the brokers delete no object that it needs. The writer therefore
-*withdraws* the point if points are turned off, or if the point has expired and no new one can be taken.
+A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. Only one
+broker, the *writer*, takes points. It is the leader of partition 0 of `__consumer_offsets`. A point is named by the
+writer's epoch and a sequence number, so the points of a new writer outrank those of its predecessor.
 
-An attempt that would cover fewer partitions than the previous point is a *setback*. It is abandoned, and only after
-`MAX_SETBACKS` does a point without those partitions replace the previous one.
+The writer works in *turns*, about one per interval. A successful turn has these steps:
+
+1. Load the previous point from the bucket.
+2. Turn on *protection* in an annotation on ClusterState. Brokers then delete no object that the newest point needs.
+3. Run an `Attempt`, in which each partition leader uploads its part of the point.
+4. Store the point, *announce* it in the annotation, and delete older points.
+
+Protection delays deletions until the next point, so it must not stay on when no next point is coming. If points are
+turned off, or the point has expired and no new one can be taken, the writer *withdraws* the point. It stores a point
+that covers nothing, and then turns protection off. A damaged point is only *retracted*: it is no longer announced, but
+protection stays on.
+
+An attempt that would miss a partition that the previous point covers is a *setback*. The cause may be brief, such as a
+change of leader, so the writer keeps the previous point and retries. After `MAX_SETBACKS`, it accepts the smaller point.
+See design section 7.8.
 """
 
 from __future__ import annotations
@@ -71,15 +84,20 @@ logger = logging.getLogger(__name__)
 
 MIN_INTERVAL_MS = 1_000
 DEFAULT_INTERVAL_RANGE_MS = (60_000, 24 * 3_600_000)
-"""The default interval is the upload deadline, within these limits."""
+"""The limits of the default interval, which is otherwise the longest time that a record may wait for its upload."""
 PERIOD_SHARE = 0.95
-"""Attempts begin a little more often than the interval, so that a deadline of the same length seals no extra segment."""
+"""The time between attempts, as a share of the interval.
+
+An attempt uploads every partition. By coming slightly early, it precedes an upload deadline of the same length, which
+would otherwise seal an additional segment.
+"""
 MAX_SETBACKS = 2
 """The number of attempts that are abandoned before a point may lose a partition."""
 RETRY_SHARE = 0.1
 """The longest pause before a failed attempt is repeated, as a share of the interval."""
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_FAILURES = 3
+"""After this many failed attempts since the last point, the problem is published in the annotation."""
 _PAUSE_AFTER_WITHDRAWAL_S = 1.0
 _BEFORE_FIRST_POINT = PointName(0, 0)
 _NO_POINT: dict[str, Any] = {"name": (), "taken_at_ms": 0, "uncovered_count": 0, "uncovered": ()}
@@ -111,6 +129,7 @@ class PointWriter:
         self._clock = clock
         self._backoff = Backoff(rng, first_s=0.5, cap_s=LONGEST_RETRY_S)
         self._requested = asyncio.Event()
+        """Ends the pause before the next turn. `request` sets it, and `run` clears it when a turn begins."""
         # The sequences of the last attempt and of the last stored point.
         self._sequence = 0
         self._stored_sequence = 0
@@ -131,7 +150,8 @@ class PointWriter:
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        # A broker that was rolled back deletes without waiting, so the point must be withdrawn at once.
+        # A changed Lease may show that a broker was rolled back to a version without restore points, which makes
+        # `interval_ms` 0. That broker deletes objects without regard to the point, so withdraw the point at once.
         if change.kind == LEASE and self._turn_interval_ms and not self.interval_ms:
             self._turn_interval_ms = 0
             self.request()
@@ -152,6 +172,8 @@ class PointWriter:
         """The interval between points, or 0 if they should be off."""
         config, view = self._config, self._view
         configured_ms = config.tiering_restore_point_interval_ms
+        # Points need format version 6. The setting is 0 for off, positive for an explicit interval and negative for the
+        # default.
         if view.format_version < FORMAT_6 or configured_ms == 0:
             return 0
         if configured_ms > 0:
@@ -168,9 +190,14 @@ class PointWriter:
         self._requested.set()
 
     def flush_problem(self, flush_id: str) -> str | None:
-        """Request a point for a flush, and return None once the flush may continue.
+        """Tell a flush, which uploads everything to the bucket, whether it must still wait for a point.
 
-        Until then, return why the attempts fail, or an empty string if no problem is known.
+        The first call with a new `flush_id` requests a point. Only an attempt that begins after that call counts.
+        The result is:
+
+        - None if the flush may continue, because that point is stored or this broker has no point to take;
+        - an empty string if the flush must wait and no problem is known;
+        - otherwise, why the attempts fail.
         """
         if self._flush_id != flush_id:
             self._flush_id = flush_id
@@ -192,7 +219,11 @@ class PointWriter:
 
     @property
     def _is_terminating(self) -> bool:
-        """Whether the Cluster is being deleted. Its objects and brokers then vanish, which must not cost it its point."""
+        """Whether the Cluster is being deleted.
+
+        Its PartitionSets and brokers then vanish one by one. The last good point must survive that, so the writer
+        neither withdraws it nor replaces it with a point that covers less.
+        """
         cluster = self._view.cluster
         return cluster is None or cluster.meta.deletion_timestamp is not None
 
@@ -203,7 +234,8 @@ class PointWriter:
             epoch, points = self._epoch(), points_of(self._view.state)
             self._turn_interval_ms = self.interval_ms
             pause_s = 0.0
-            # A point expires by its own interval, so a changed setting needs a new point.
+            # If a point is announced, wait until the next one is due. But a point expires by the interval with which it
+            # was taken, so a changed setting needs a new point at once.
             if points.taken_at_ms and points.interval_ms == self.interval_ms:
                 pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
             await self._pause(pause_s)
@@ -260,6 +292,7 @@ class PointWriter:
             await self._withdraw(epoch, f"{POINTS_FAILED}: {problem}")
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
+        """Run the steps in the module's docstring. Raises CoverageError for a setback, or one of `_FAILURES`."""
         name = self._next_name(epoch)
         previous = await self._load_previous(name)
         points = points_of(self._view.state)
@@ -267,7 +300,7 @@ class PointWriter:
         # A point that is still announced keeps its own interval, by which it expires.
         shown_ms = points.interval_ms if points.taken_at_ms else interval_ms
         await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
-        is_strict = self._setbacks < MAX_SETBACKS or self._is_terminating
+        must_keep_coverage = self._setbacks < MAX_SETBACKS or self._is_terminating
         taken_at_ms = self._clock.now_ms()
         with contextlib.closing(self._open_links()) as links:
             attempt = Attempt(
@@ -276,9 +309,10 @@ class PointWriter:
                 self._view,
                 previous=previous.name,
                 known_topics={**self._vanished, **previous.topics},
-                may_omit=previous.uncovered if is_strict else None,
+                may_omit=previous.uncovered if must_keep_coverage else None,
             )
-            # The attempt has just read the view, and verifies these leader epochs after the cut.
+            # The attempt has just captured the leader epochs from the view, and verifies them after the cut. If this
+            # broker is the writer in that same view, the verification also proves that it was not deposed.
             if epoch != self._epoch():
                 raise AttemptError("another broker takes the points now")
             await attempt.run(interval_ms)
@@ -287,7 +321,7 @@ class PointWriter:
             Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
         )
         if previous.name == _BEFORE_FIRST_POINT:
-            await self._put_evidence(name)
+            await self._put_proof_of_first_point(name)
         uncovered = attempt.describe(attempt.uncovered)
         # The user has chosen to opt out or to mirror, and both last, so those partitions must not fire an alert.
         uncovered_count = sum(
@@ -307,23 +341,28 @@ class PointWriter:
         self._note_repair()
         if uncovered_count:
             logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
-        await self._collect(name)
+        await self._delete_older_points(name)
 
     async def _withdraw(self, epoch: int, reason: str, **changes: Any) -> None:
-        """Store a point that covers nothing, and only then let the brokers delete without waiting."""
+        """Store a point that covers nothing, and then turn protection off.
+
+        The order matters. Once protection is off, brokers delete objects of the former point, so no restore may choose
+        it. `changes` are further fields to set in the annotation.
+        """
         name = self._next_name(epoch)
         await self._load_previous(name)
         try:
             await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
         except Rejected:
-            # A deferred deletion would leave the former point in the bucket.
+            # The bucket denies the write. If points were turned off, flushes and deletions must not wait forever, so the
+            # stored points are deleted instead. That is no option while deletions are deferred (see `gate`), because the
+            # former point would stay in the bucket.
             if self.interval_ms or not self._tiering.store.ownership.may_remove_objects:
                 raise
-            # Turning points off must end the wait of flushes and deletions even if the bucket denies this write.
             await collect_points(self._tiering.store, self._tiering.cluster_id, name)
         await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
         logger.warning("the restore point is withdrawn, because %s", reason)
-        await self._collect(name)
+        await self._delete_older_points(name)
 
     async def verify(self) -> None:
         """Replace the announced point if a restore could not use it. Raises ObjectStoreError."""
@@ -336,13 +375,13 @@ class PointWriter:
             first = findings[0]
             damage = f"{first.key}: {first.meaning}"
         else:
-            damage = self._loss_of(announced, highest)
+            damage = self._describe_loss(announced, highest)
         if damage:
             self.request()
             with contextlib.suppress(*_FAILURES):  # The next scrub repeats this.
                 await self._retract(epoch, announced, damage)
 
-    def _loss_of(self, announced: tuple[int, ...], highest: PointName | None) -> str:
+    def _describe_loss(self, announced: tuple[int, ...], highest: PointName | None) -> str:
         """Return a clause if the highest point in the bucket is below the announced one, or an empty string."""
         if not announced or (highest is not None and highest >= announced):
             return ""
@@ -355,6 +394,10 @@ class PointWriter:
         await self._annotate(epoch, if_name=announced, **_NO_POINT)
 
     def _note_repair(self) -> None:
+        """Record a repair if the point that was just stored replaces a damaged one.
+
+        Repairs are recorded per partition, so this one is attributed to the partition whose leader is the writer.
+        """
         topic = self._view.topic_by_name(CONSUMER_OFFSETS)
         if self._damage and topic is not None:
             what = f"replaced because {self._damage}"
@@ -366,11 +409,15 @@ class PointWriter:
         return PointName(epoch, self._sequence)
 
     async def _load_previous(self, name: PointName) -> Point:
-        """Return the highest point, or an empty one. This also keeps commits from being held while the bucket is down."""
+        """Return the newest point in the bucket, or an empty point if there is none or it is damaged.
+
+        If the announced point turns out to be lost or damaged, it is retracted. This read comes first in a turn, so an
+        unavailable bucket fails the turn before any transaction commit is made to wait.
+        """
         announced = points_of(self._view.state).name
         try:
             previous = await load_newest_point(self._tiering.store, self._tiering.cluster_id)
-            damage = self._loss_of(announced, previous.name if previous else None)
+            damage = self._describe_loss(announced, previous.name if previous else None)
         except UnsupportedVersion:
             raise
         except FormatError as error:
@@ -388,13 +435,17 @@ class PointWriter:
             self._tiering.store, point.name.key(self._tiering.cluster_id), (encode_point(point),)
         )
 
-    async def _put_evidence(self, first: PointName) -> None:
-        """Store an empty part that names the first point, whose loss would otherwise look like an abandoned attempt."""
+    async def _put_proof_of_first_point(self, first: PointName) -> None:
+        """Store an empty part that names the cluster's first point as its predecessor.
+
+        If the first point were lost, its remaining parts would look like those of an abandoned attempt. This part shows
+        that the point did exist.
+        """
         name = self._next_name(first.epoch)
         key = name.part_key(self._tiering.cluster_id, self._config.broker_id)
         await put_verified(self._tiering.store, key, encode_part(name, first, {}, {}))
 
-    async def _collect(self, stored: PointName) -> None:
+    async def _delete_older_points(self, stored: PointName) -> None:
         try:
             await collect_points(self._tiering.store, self._tiering.cluster_id, stored)
         except ObjectStoreError as error:
