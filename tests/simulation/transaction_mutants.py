@@ -45,7 +45,7 @@ def _producers_are_not_fenced() -> list[Patch]:
     return [
         (ProducerState, "validate_batch", judge_any),
         (Transaction, "check_producer", lambda self, producer: None),
-        (Transaction, "_check_end", lambda self, producer: False),
+        (Transaction, "_check_end_and_detect_retry", lambda self, producer: False),
     ]
 
 

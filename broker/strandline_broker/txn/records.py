@@ -1,5 +1,8 @@
 """Encodes and decodes `__transaction_state` records in Kafka's format, so that Kafka's formatters can read them.
 
+The transaction coordinator (`shard`) stores every change as a record in that internal topic, and rebuilds its state from
+the records when it takes over a partition.
+
 A record holds the complete state of one transactional id. The key is the id and the value is a `Transaction`. A tombstone
 deletes the id.
 
@@ -16,6 +19,9 @@ ignore them.
 | each topic | the topic id | a marker never reaches a later topic of the same name |
 | the value | the producer's last epoch (KIP-360), if any | the next coordinator recognizes a retried InitProducerId |
 
+Version 1 is *flexible*. Its strings and arrays store their length plus one as a varint, with 0 for null, and each structure
+ends with a list of optional, numbered *tagged fields*. Version 0 has fixed-size lengths and no tagged fields.
+
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
 
@@ -31,14 +37,16 @@ from strandline_broker.txn.transaction import NO_EPOCH, NO_ID, Transaction, Tran
 from strandline_broker.wire import primitives as p
 
 MAX_STRING_BYTES = 0x7FFF
+"""The longest transactional id, because a key stores its length as an int16."""
 _TRANSACTION_KEY = 0
 _WRITTEN_VERSION = 1
 #: Producer id, epoch, timeout and state.
 _HEAD = struct.Struct(">qhib")
 _TWO_INT64 = struct.Struct(">qq")
+# The numbers of a value's tagged fields: Kafka's three, and Strandline's own.
 _PREVIOUS_ID_TAG, _NEXT_ID_TAG, _CLIENT_VERSION_TAG = 0, 1, 2
 _TOPIC_ID_TAG = _LAST_EPOCH_TAG = 10_000
-#: One tagged field follows. It has `_TOPIC_ID_TAG` and 16 bytes.
+#: The bytes before a topic id: the number of tagged fields (one), the field's tag and the field's size.
 _TOPIC_ID_PREFIX = p.encode_uvarint(1) + p.encode_uvarint(_TOPIC_ID_TAG) + p.encode_uvarint(16)
 
 
@@ -64,7 +72,7 @@ def encode_value(value: Transaction) -> bytes:
     head = _HEAD.pack(value.producer_id, value.epoch, value.timeout_ms, value.state)
     parts = [p.INT16.pack(_WRITTEN_VERSION), head]
     if value.state is TransactionState.EMPTY:
-        parts.append(b"\x00")  # null, as Kafka writes it
+        parts.append(b"\x00")  # a null array of topics, as Kafka writes it in this state
     else:
         by_topic = _by_topic(value.partitions)
         parts.append(p.encode_uvarint(len(by_topic) + 1))
@@ -72,6 +80,7 @@ def encode_value(value: Transaction) -> bytes:
             name = topic.encode()
             parts += (p.encode_uvarint(len(name) + 1), name, p.encode_uvarint(len(indexes) + 1))
             parts += (p.INT32.pack(index) for index in indexes)
+            # The topic's tagged fields: none, or only the topic id.
             parts.append(b"\x00" if topic_id == NO_TOPIC_ID else _TOPIC_ID_PREFIX + topic_id.bytes)
     parts.append(_TWO_INT64.pack(value.updated_ms, value.started_ms))
     # Tagged fields are omitted if they have their default value.
@@ -102,21 +111,22 @@ def decode_value(data: bytes) -> Transaction:
         return Transaction(
             producer_id=producer_id,
             epoch=epoch,
-            last_epoch=_tag(tags, _LAST_EPOCH_TAG, p.INT16, NO_EPOCH),
+            last_epoch=_read_tagged_int(tags, _LAST_EPOCH_TAG, p.INT16, NO_EPOCH),
             timeout_ms=timeout_ms,
             state=TransactionState(status),
             partitions=frozenset(partitions),
             started_ms=started_ms,
             updated_ms=updated_ms,
-            previous_id=_tag(tags, _PREVIOUS_ID_TAG, p.INT64, NO_ID),
-            next_id=_tag(tags, _NEXT_ID_TAG, p.INT64, NO_ID),
-            client_version=_tag(tags, _CLIENT_VERSION_TAG, p.INT16, 0),
+            previous_id=_read_tagged_int(tags, _PREVIOUS_ID_TAG, p.INT64, NO_ID),
+            next_id=_read_tagged_int(tags, _NEXT_ID_TAG, p.INT64, NO_ID),
+            client_version=_read_tagged_int(tags, _CLIENT_VERSION_TAG, p.INT16, 0),
         )
     except (*p.MALFORMED, ValueError) as error:
         raise DecodeError(f"malformed value in the transactions topic: {error}") from error
 
 
 def _by_topic(partitions: Iterable[TxnPartition]) -> dict[tuple[str, UUID], list[int]]:
+    """Group partition indexes by topic name and id. The order is sorted, so equal states are encoded to equal bytes."""
     by_topic: dict[tuple[str, UUID], list[int]] = {}
     for topic, index, topic_id in sorted(partitions):
         by_topic.setdefault((topic, topic_id), []).append(index)
@@ -124,8 +134,10 @@ def _by_topic(partitions: Iterable[TxnPartition]) -> dict[tuple[str, UUID], list
 
 
 def _read_partitions(data: bytes, pos: int, *, flexible: bool) -> tuple[list[TxnPartition], int]:
+    """Decode the array of topics at `pos`. Return their partitions, and the position after the array."""
     read_string = p.read_compact_string if flexible else p.read_string
     partitions: list[TxnPartition] = []
+    # The numbers 6 and 4 are the smallest sizes of a topic and of a partition, by which an impossible count is rejected.
     topic_count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 6)
     for _ in range(topic_count):
         topic, pos = read_string(data, pos)
@@ -140,6 +152,7 @@ def _read_partitions(data: bytes, pos: int, *, flexible: bool) -> tuple[list[Txn
     return partitions, pos
 
 
-def _tag(tags: dict[int, p.Buffer], tag: int, kind: struct.Struct, default: int) -> int:
+def _read_tagged_int(tags: dict[int, p.Buffer], tag: int, kind: struct.Struct, default: int) -> int:
+    """Decode a tagged field that holds one integer, or return `default` if the field is absent."""
     data = tags.get(tag)
     return default if data is None else int(kind.unpack(data)[0])

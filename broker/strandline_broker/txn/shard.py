@@ -1,12 +1,24 @@
-"""The state machine of one `__transaction_state` partition, with every transactional id that hashes to it.
+"""The transaction coordinator's logic for one partition of `__transaction_state`.
 
-This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
-returns an `Effects`.
+Every transactional id hashes to one partition of that internal topic, and the partition's leader coordinates the id. A
+*shard* holds the state of all ids of one partition. `transaction` defines the states and transitions of a single id.
+This module stores those transitions, responds to clients, and runs the timeouts.
 
-Each id has at most one uncommitted transition. Until that is committed, other requests that would change the id get
-CONCURRENT_TRANSACTIONS, which clients retry. The transitions themselves are in `transaction`.
+The shard uses no clock and no I/O. The coordinator layer, the *runtime*, passes each input in with `now_ms`, and gets
+back an `Effects` that lists the records to append, the responses to send and the timers to set. A `Ticket` stands for a
+request that awaits its response. For example, a commit takes these calls:
 
-Responses use Kafka's fields. For APIs that batch several ids, the shard returns one entry of the response.
+1. `end_transaction` returns a PrepareCommit record. The id's state does not change yet.
+2. Once the record is replicated, the runtime responds to the client and calls `append_committed`. That applies the new
+   state, and returns a `Decision`, for which the runtime writes a commit marker to each partition of the transaction.
+3. `markers_written` reports the markers. After the last one, it returns a CompleteCommit record.
+4. `append_committed` applies that record, and the producer can begin its next transaction.
+
+A transition whose record is not replicated yet is *pending*. Each id has at most one. Meanwhile, other requests that
+would change the id get CONCURRENT_TRANSACTIONS, which clients retry.
+
+Responses are dicts with Kafka's field names. For APIs that batch several ids, the shard returns one entry of the
+response.
 
 Source: Kafka 4.2, `TransactionCoordinator`, `TransactionStateManager`.
 """
@@ -35,10 +47,13 @@ from strandline_broker.txn.records import MAX_STRING_BYTES, decode_key, decode_v
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID, Transaction, TransactionState
 
 EXPIRY: TimerKey = ("expiry",)
+"""The timer of the *expiry sweep*, which deletes the ids that have been unused for a long time."""
 _TIMEOUT = "timeout"
-#: Ids examined in one step of the expiry sweep.
-_SLICE = 500
+"""With an id, the key of that id's timer. It aborts a transaction that is open for too long, or retries a failed append."""
+#: The expiry sweep examines only this many ids at a time, so that it does not delay requests.
+_IDS_PER_SWEEP_STEP = 500
 
+# The errors of a failed append, grouped by what `response_error` tells the producer.
 _RETRY_LATER = frozenset(
     {
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -60,7 +75,7 @@ class InitRequest(NamedTuple):
 
 
 class EndRequest(NamedTuple):
-    """EndTxn. `client_version` is 2 from request version 5 on."""
+    """An EndTxn request. `client_version` is the transaction version, which is 2 from request version 5 on."""
 
     transactional_id: str
     producer: ProducerEpoch
@@ -82,11 +97,12 @@ class _Entry:
 
     transactional_id: str
     current: Transaction
-    pending: _Step | None = None
+    """The last committed state. A new id has a placeholder with a negative epoch until its first record is committed."""
+    pending: _PendingTransition | None = None
     unmarked: set[TxnPartition] | None = None
     """In a Prepare state, the partitions whose markers are not confirmed yet. None in the other states."""
     next_begun_by: ProducerEpoch | None = None
-    """The producer that tried to add partitions to its next transaction while the previous one was still ending."""
+    """The producer that tried to begin its next transaction while the previous one was still ending. See `_after_end`."""
 
     @property
     def unfinished_partitions(self) -> Collection[TxnPartition]:
@@ -95,12 +111,12 @@ class _Entry:
 
 
 @dataclass(slots=True, eq=False)
-class _Step:
+class _PendingTransition:
     """A transition whose record is not committed yet."""
 
     entry: _Entry
     next_state: Transaction | None
-    """None for a tombstone."""
+    """The state that applies once the record is committed, or None if the record deletes the id."""
     ticket: Ticket | None = None
     """The request that waits for the record, or None if the coordinator started the transition itself."""
     error_response: Callable[[ErrorCode], Body] | None = None
@@ -124,10 +140,10 @@ class TransactionShard:
         self.config = config
         self._entries: dict[str, _Entry] = {}
         self.name_characters = 0
-        """Total length of all transactional ids."""
+        """The total length of all transactional ids, which the coordinator uses to limit their memory."""
         self._timers = TimerTable()
         # The uncommitted transitions of all ids, oldest first.
-        self._steps: dict[_Step, None] = {}
+        self._pending_transitions: dict[_PendingTransition, None] = {}
         # The ids that the running expiry sweep has not examined yet.
         self._to_sweep: deque[str] = deque()
         # The entries in a Prepare state, so that finding them needs no scan of all ids.
@@ -167,11 +183,13 @@ class TransactionShard:
 
     def unload(self) -> list[Ticket]:
         """Drop all state after leadership is lost, and return the pending tickets, which get NOT_COORDINATOR."""
-        tickets = [step.ticket for step in self._steps if step.ticket is not None]
+        tickets = [
+            transition.ticket for transition in self._pending_transitions if transition.ticket is not None
+        ]
         self._entries.clear()
         self.name_characters = 0
         self._timers.clear()
-        self._steps.clear()
+        self._pending_transitions.clear()
         self._to_sweep.clear()
         self._prepared.clear()
         return tickets
@@ -187,7 +205,12 @@ class TransactionShard:
         return entry is None or entry.current.is_exhausted
 
     def init_producer_id(self, ticket: Ticket, request: InitRequest, new_id: int, now_ms: int) -> Effects:
-        """Handle InitProducerId: fence the previous producer and abort its open transaction. `new_id` is -1 for none."""
+        """Handle InitProducerId, which gives a producer its id and epoch, and fences the previous producer.
+
+        If a transaction is open, this request only aborts it. The client gets CONCURRENT_TRANSACTIONS, and its retry
+        succeeds once the abort is complete. `new_id` is an unused producer id if `needs_producer_id` asked for one, and
+        otherwise NO_ID.
+        """
         effects = Effects()
         if len(request.transactional_id.encode()) > MAX_STRING_BYTES:
             effects.replies.append((ticket, producer_error(ErrorCode.INVALID_REQUEST)))
@@ -196,6 +219,7 @@ class TransactionShard:
             effects.replies.append((ticket, producer_error(ErrorCode.INVALID_TRANSACTION_TIMEOUT)))
             return effects
         entry = self._entries.get(request.transactional_id)
+        # The id may have expired since the caller asked `needs_producer_id`. The client's retry then gets a producer id.
         if entry is None and new_id == NO_ID:
             effects.replies.append((ticket, producer_error(ErrorCode.CONCURRENT_TRANSACTIONS)))
             return effects
@@ -221,7 +245,7 @@ class TransactionShard:
             "producer_id": next_state.producer_id,
             "producer_epoch": next_state.epoch,
         }
-        self._write(entry, next_state, effects, ticket, body, producer_error)
+        self._append_transition(entry, next_state, effects, ticket, body, producer_error)
         return effects
 
     def add_partitions(
@@ -233,11 +257,14 @@ class TransactionShard:
         client_version: int,
         now_ms: int,
     ) -> Effects:
-        """Handle AddPartitionsToTxn or AddOffsetsToTxn. The response, `{"error_code"}`, waits for the commit."""
+        """Handle AddPartitionsToTxn or AddOffsetsToTxn, beginning a transaction if none is open.
+
+        The response has only an error code. It is sent once the record is committed, or at once if nothing is new.
+        """
         effects = Effects()
         added = frozenset(partitions)
         try:
-            entry = self._entry(transactional_id)
+            entry = self._require_entry(transactional_id)
             entry.current.check_producer(producer)
             if entry.current.is_prepared:
                 entry.next_begun_by = producer
@@ -249,15 +276,19 @@ class TransactionShard:
         except KafkaError as error:
             effects.replies.append((ticket, error_only(error.code)))
             return effects
-        self._write(entry, next_state, effects, ticket, error_only(ErrorCode.NONE), error_only)
+        self._append_transition(entry, next_state, effects, ticket, error_only(ErrorCode.NONE), error_only)
         return effects
 
     def verify_partitions(
         self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[TxnPartition]
     ) -> Mapping[TxnPartition, ErrorCode]:
-        """Check for each partition whether the open transaction includes it, ignoring topic ids (KIP-890)."""
+        """Tell a partition leader whether it may append a producer's transactional records (KIP-890).
+
+        The result is NONE for each partition that the open transaction includes. Records in any other partition would
+        never get a marker. Partitions are matched by topic name and index; see `missing_ids` for topic ids.
+        """
         try:
-            current = self._entry(transactional_id).current
+            current = self._require_entry(transactional_id).current
             current.check_producer(producer)
             if current.is_prepared:
                 raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -271,15 +302,23 @@ class TransactionShard:
         return errors
 
     def missing_ids(self, transactional_id: str, partitions: Iterable[TxnPartition]) -> list[TxnPartition]:
-        """Return the verified partitions whose topic ids the transaction lacks, because their topics were recreated."""
-        known = self._entry(transactional_id).current.partitions
+        """Return the verified partitions that the transaction includes by name, but not with this topic id.
+
+        That happens if a topic was deleted and created again. The caller must add these partitions, because markers are
+        addressed by topic id.
+        """
+        known = self._require_entry(transactional_id).current.partitions
         return [partition for partition in partitions if partition.has_id and partition not in known]
 
     def end_transaction(self, ticket: Ticket, request: EndRequest, new_id: int, now_ms: int) -> Effects:
-        """Handle EndTxn. The response waits for the outcome to be committed, not for markers. `new_id` is -1 for none."""
+        """Handle EndTxn, which commits or aborts the open transaction.
+
+        The response is sent once the record with the outcome is committed, and does not wait for the markers. `new_id`
+        is as in `init_producer_id`.
+        """
         effects = Effects()
         try:
-            entry = self._entry(request.transactional_id)
+            entry = self._require_entry(request.transactional_id)
             current = entry.current
             next_state = _after_end(entry, request, new_id, now_ms)
             if next_state is not None:
@@ -291,33 +330,41 @@ class TransactionShard:
             effects.replies.append((ticket, _end_response(current)))
             return effects
         body = _end_response(next_state.completed(now_ms))
-        self._write(entry, next_state, effects, ticket, body, producer_error)
+        self._append_transition(entry, next_state, effects, ticket, body, producer_error)
         return effects
 
     def _reject_end(self, ticket: Ticket, transactional_id: str, code: ErrorCode, effects: Effects) -> None:
-        """Reject EndTxn. If no transaction is open, first commit the unchanged state to prove that this is the coordinator.
+        """Respond to EndTxn with an error, but first make sure that the error does not come from outdated state.
 
-        The rejection is fatal for clients. In transaction version 2, partition leaders add the partitions, so a client may
-        reach a deposed coordinator that never saw the transaction. Such a coordinator cannot commit a record.
+        In transaction version 2, the partition leaders add the partitions, not the client. The client may therefore
+        still talk to a deposed coordinator, which never saw the transaction begin and would reject its end. That error
+        is fatal for the client. So if no transaction is open, the unchanged state is written again, and the error is
+        sent only when that record is committed. A deposed coordinator cannot commit a record.
         """
         entry = self._entries.get(transactional_id)
         if entry is None or not entry.current.is_idle:
             effects.replies.append((ticket, producer_error(code)))
         elif entry.pending is None:
-            self._write(entry, entry.current, effects, ticket, producer_error(code), producer_error)
+            self._append_transition(
+                entry, entry.current, effects, ticket, producer_error(code), producer_error
+            )
         else:
             effects.replies.append((ticket, producer_error(ErrorCode.CONCURRENT_TRANSACTIONS)))
 
     # -- markers -------------------------------------------------------------------------------------------------------
 
     def markers_written(self, decision: Decision, partitions: Iterable[TxnPartition], now_ms: int) -> Effects:
-        """Record that partitions have their markers or were purged. The last one completes the transaction."""
+        """Note that these partitions need no further marker, because they have theirs or their topic was purged.
+
+        After the last partition, the Complete state is written. A late report about an earlier producer epoch is
+        ignored.
+        """
         effects = Effects()
         entry = self._entries.get(decision.transactional_id)
         if entry is None or entry.unmarked is None or entry.current.producer != decision.producer:
             return effects
         entry.unmarked.difference_update(partitions)
-        self._complete(entry, now_ms, effects)
+        self._complete_if_marked(entry, now_ms, effects)
         return effects
 
     def _start_markers(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
@@ -335,29 +382,29 @@ class TransactionShard:
                     current.partitions,
                 )
             )
-        self._complete(entry, now_ms, effects)
+        self._complete_if_marked(entry, now_ms, effects)
 
-    def _complete(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
+    def _complete_if_marked(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
         """Write the Complete state if all markers are confirmed and no transition is pending."""
         if not entry.unmarked and entry.pending is None:
-            self._write(entry, entry.current.completed(now_ms), effects)
+            self._append_transition(entry, entry.current.completed(now_ms), effects)
 
     # -- outcomes of appends -------------------------------------------------------------------------------------------
 
     def append_committed(self, token: object, now_ms: int) -> Effects:
         """Apply the transitions of the `Effects` with this token, which are now committed."""
         effects = Effects()
-        for step in self._pop_steps(token):
-            entry = step.entry
+        for transition in self._pop_transitions(token):
+            entry = transition.entry
             entry.pending = None
-            if step.next_state is None:
+            if transition.next_state is None:
                 self._remove_entry(entry.transactional_id)
                 continue
-            entry.current = step.next_state
+            entry.current = transition.next_state
             entry.unmarked = None
             self._prepared.pop(entry, None)
             if entry.current.is_prepared:
-                self._announce(self._timers.cancel((_TIMEOUT, entry.transactional_id)), effects)
+                self._add_timer_update(self._timers.cancel((_TIMEOUT, entry.transactional_id)), effects)
                 self._start_markers(entry, now_ms, effects)
             elif entry.current.state is TransactionState.ONGOING:
                 entry.next_begun_by = None
@@ -368,11 +415,11 @@ class TransactionShard:
         """Discard the transitions of the `Effects` with this token, which could not be written."""
         effects = Effects()
         code = response_error(error)
-        for step in self._pop_steps(token):
-            entry = step.entry
+        for transition in self._pop_transitions(token):
+            entry = transition.entry
             entry.pending = None
-            if step.ticket is not None and step.error_response is not None:
-                effects.replies.append((step.ticket, step.error_response(code)))
+            if transition.ticket is not None and transition.error_response is not None:
+                effects.replies.append((transition.ticket, transition.error_response(code)))
             if entry.current.epoch < 0:
                 self._remove_entry(entry.transactional_id)  # it was never written
             elif entry.current.is_prepared or entry.current.state is TransactionState.ONGOING:
@@ -380,12 +427,12 @@ class TransactionShard:
                 self._arm((_TIMEOUT, entry.transactional_id), now_ms + self.config.retry_interval_ms, effects)
         return effects
 
-    def _pop_steps(self, token: object) -> list[_Step]:
-        """Remove and return the steps of an append's token, except those that `unload` has dropped."""
-        steps = token if isinstance(token, list) else []
-        pending = [step for step in steps if step in self._steps]
-        for step in pending:
-            del self._steps[step]
+    def _pop_transitions(self, token: object) -> list[_PendingTransition]:
+        """Remove and return the transitions of an append's token, except those that `unload` has dropped."""
+        transitions = token if isinstance(token, list) else []
+        pending = [transition for transition in transitions if transition in self._pending_transitions]
+        for transition in pending:
+            del self._pending_transitions[transition]
         return pending
 
     # -- time ----------------------------------------------------------------------------------------------------------
@@ -393,18 +440,18 @@ class TransactionShard:
     def on_timer(self, key: TimerKey, now_ms: int) -> Effects:
         """Handle a timer. Early and cancelled timers are ignored."""
         effects = Effects()
-        is_due, announcement = self._timers.fire(key, now_ms)
-        self._announce(announcement, effects)
+        is_due, timer_update = self._timers.fire(key, now_ms)
+        self._add_timer_update(timer_update, effects)
         if not is_due:
             return effects
         if key == EXPIRY:
-            self._sweep(now_ms, effects)
+            self._expire_idle_ids(now_ms, effects)
             return effects
         entry = self._entries.get(key[1])
         if entry is None or entry.pending is not None:
             return effects  # the pending transition sets its own timer
         if entry.current.is_prepared:
-            self._complete(entry, now_ms, effects)
+            self._complete_if_marked(entry, now_ms, effects)
         elif entry.current.state is TransactionState.ONGOING:
             if now_ms >= entry.current.started_ms + entry.current.timeout_ms:
                 aborted = entry.current.fenced(now_ms, has_successor=False)
@@ -416,26 +463,32 @@ class TransactionShard:
     def _abort(
         self, entry: _Entry, aborted: Transaction, reason: str, effects: Effects, ticket: Ticket | None = None
     ) -> None:
-        """Write the state from `Transaction.fenced`. A waiting InitProducerId is told to retry."""
+        """Store `aborted`, a result of `Transaction.fenced`, and log the reason.
+
+        `ticket` is the InitProducerId request that caused the abort, if any. It is told to retry.
+        """
         effects.notes.append(f"the transaction of {quoted(entry.transactional_id)} is aborted: {reason}")
         body = producer_error(ErrorCode.CONCURRENT_TRANSACTIONS)
-        self._write(entry, aborted, effects, ticket, body, producer_error)
+        self._append_transition(entry, aborted, effects, ticket, body, producer_error)
 
     def _arm_timeout(self, entry: _Entry, effects: Effects) -> None:
         deadline = entry.current.started_ms + entry.current.timeout_ms
         self._arm((_TIMEOUT, entry.transactional_id), deadline, effects)
 
-    def _sweep(self, now_ms: int, effects: Effects) -> None:
-        """Delete one batch of the ids that have been idle for `id_expiration_ms`."""
+    def _expire_idle_ids(self, now_ms: int, effects: Effects) -> None:
+        """Run one step of the expiry sweep, which deletes the ids that have been idle for `id_expiration_ms`.
+
+        A sweep begins by queuing all ids. While some remain, the timer is set to fire again at once.
+        """
         if not self._to_sweep:
             self._to_sweep.extend(self._entries)
         idle_cutoff_ms = now_ms - self.config.id_expiration_ms
-        for _ in range(min(_SLICE, len(self._to_sweep))):
+        for _ in range(min(_IDS_PER_SWEEP_STEP, len(self._to_sweep))):
             entry = self._entries.get(self._to_sweep.popleft())
             if entry is None or entry.pending is not None:
                 continue
             if entry.current.is_idle and entry.current.updated_ms <= idle_cutoff_ms:
-                self._write(entry, None, effects)
+                self._append_transition(entry, None, effects)
         delay_ms = 0 if self._to_sweep else self.config.expiry_check_interval_ms
         self._arm(EXPIRY, now_ms + delay_ms, effects)
 
@@ -503,10 +556,18 @@ class TransactionShard:
                 yield Unfinished(entry.transactional_id, entry.current, entry.unfinished_partitions)
 
     def unmarked_commits(self) -> Iterator[Unfinished]:
-        """Yield the commits that are decided or may be, and that lack a confirmed marker."""
-        for step in self._steps:
-            if step.next_state is not None and step.next_state.state is TransactionState.PREPARE_COMMIT:
-                yield Unfinished(step.entry.transactional_id, step.next_state, step.next_state.partitions)
+        """Yield the commits that still lack a marker in some partition. A restore point must wait for them.
+
+        This includes the commits whose PrepareCommit record is pending, because that record may yet be committed.
+        """
+        for transition in self._pending_transitions:
+            if (
+                transition.next_state is not None
+                and transition.next_state.state is TransactionState.PREPARE_COMMIT
+            ):
+                yield Unfinished(
+                    transition.entry.transactional_id, transition.next_state, transition.next_state.partitions
+                )
         for entry in self._prepared:
             if entry.unmarked and entry.current.state is TransactionState.PREPARE_COMMIT:
                 yield Unfinished(entry.transactional_id, entry.current, entry.unmarked)
@@ -516,7 +577,7 @@ class TransactionShard:
         """Number of transactions in the Ongoing state."""
         return sum(entry.current.state is TransactionState.ONGOING for entry in self._entries.values())
 
-    # -- steps ---------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _add_entry(self, entry: _Entry) -> None:
         self._entries[entry.transactional_id] = entry
@@ -526,7 +587,7 @@ class TransactionShard:
         if self._entries.pop(transactional_id, None) is not None:
             self.name_characters -= len(transactional_id)
 
-    def _entry(self, transactional_id: str) -> _Entry:
+    def _require_entry(self, transactional_id: str) -> _Entry:
         entry = self._entries.get(transactional_id)
         if entry is None:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -537,7 +598,7 @@ class TransactionShard:
         if entry.pending is not None:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
 
-    def _write(
+    def _append_transition(
         self,
         entry: _Entry,
         next_state: Transaction | None,
@@ -546,27 +607,32 @@ class TransactionShard:
         body: Body | None = None,
         error_response: Callable[[ErrorCode], Body] | None = None,
     ) -> None:
-        """Append a transition. `ticket` receives `body` when the record is committed."""
-        step = _Step(entry, next_state, ticket, error_response)
-        entry.pending = step
-        self._steps[step] = None
-        # The token is the list of this input's steps. The runtime passes it to `append_committed` or `append_failed`.
-        steps = effects.token
-        if not isinstance(steps, list):
-            steps = effects.token = []
-        steps.append(step)
+        """Add the record for `next_state` to `effects`, and make it the id's pending transition. None deletes the id.
+
+        If a request waits for the transition, its `ticket` receives `body` when the record is committed, or the result
+        of `error_response` if the append fails.
+        """
+        transition = _PendingTransition(entry, next_state, ticket, error_response)
+        entry.pending = transition
+        self._pending_transitions[transition] = None
+        # The token is the list of this input's transitions. `append_committed` or `append_failed` gets it back.
+        transitions = effects.token
+        if not isinstance(transitions, list):
+            transitions = effects.token = []
+        transitions.append(transition)
         value = None if next_state is None else encode_value(next_state)
         effects.records.append((encode_key(entry.transactional_id), value))
         if ticket is not None and body is not None:
             effects.committed.append((ticket, body))
 
     def _arm(self, key: TimerKey, deadline_ms: int, effects: Effects) -> None:
-        self._announce(self._timers.arm(key, deadline_ms), effects)
+        self._add_timer_update(self._timers.arm(key, deadline_ms), effects)
 
     @staticmethod
-    def _announce(announcement: tuple[TimerKey, int | None] | None, effects: Effects) -> None:
-        if announcement is not None:
-            effects.timers.append(announcement)
+    def _add_timer_update(timer_update: tuple[TimerKey, int | None] | None, effects: Effects) -> None:
+        """Pass a change of `TimerTable` on to the runtime. None means that the runtime's timer needs no change."""
+        if timer_update is not None:
+            effects.timers.append(timer_update)
 
 
 def _includes_by_name(transaction: Transaction, partition: TxnPartition) -> bool:

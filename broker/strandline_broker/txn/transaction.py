@@ -1,4 +1,9 @@
-"""The state of one transactional id, and its transitions.
+"""The state of one transactional id, and the rules by which requests change it.
+
+A transactional producer names itself with a *transactional id*, which outlives its restarts. For each id, the
+coordinator (`shard`) keeps a `Transaction`, which says which producer owns the id and how far its current transaction
+has come. To end a transaction, the coordinator first stores the outcome. It then writes a *marker*, a commit or abort
+record, to every partition of the transaction.
 
     (new) ──InitProducerId──▶ Empty ──partitions added──▶ Ongoing ──EndTxn──▶ PrepareCommit ──all markers──▶ CompleteCommit
                                 ▲                            │ EndTxn, timeout, or a new producer with the same id
@@ -11,6 +16,9 @@ fencing.
 
 A `Transaction` is immutable. Each transition returns the next state or raises KafkaError, and takes effect when its record
 is committed.
+
+*Versions.* The *transaction version* is the variant of the protocol that a client uses. Version 2 is that of KIP-890. The
+earlier versions, 0 and 1, behave alike here.
 
 *Epochs.* A producer writes with a producer id and an epoch. Raising the epoch *fences* the producer, because the
 coordinator rejects requests with an older epoch. The epoch rises in three cases:
@@ -47,6 +55,7 @@ NO_ID = -1
 NO_EPOCH = -1
 NO_TIME = -1
 MAX_EPOCH = 0x7FFF
+"""The largest int16. Only markers carry this epoch; see "Exhaustion" above."""
 LAST_CLIENT_EPOCH = MAX_EPOCH - 1
 #: From this transaction version on, every transaction has its own epoch.
 EPOCH_PER_TRANSACTION = 2
@@ -84,13 +93,16 @@ class Transaction(NamedTuple):
     last_epoch: int = NO_EPOCH
     """The epoch before the last increase if the client may still retry with it, and NO_EPOCH otherwise."""
     timeout_ms: int = 0
+    """How long a transaction may stay open before the coordinator aborts it. The client sets it in InitProducerId."""
     state: TransactionState = TransactionState.EMPTY
     partitions: frozenset[TxnPartition] = frozenset()
+    """The partitions of the open or prepared transaction, each of which needs a marker."""
     started_ms: int = NO_TIME
-    """NO_TIME before the producer's first transaction."""
+    """When the latest transaction began, or NO_TIME before the producer's first transaction."""
     updated_ms: int = NO_TIME
+    """The time of the last transition, from which an unused id expires."""
     previous_id: int = NO_ID
-    """The producer id before the last transition."""
+    """The producer id before the last transition, by which a retry is recognized after the producer id has changed."""
     next_id: int = NO_ID
     """The producer id that the client continues with if this transaction exhausted the epochs of `producer_id`."""
     client_version: int = 0
@@ -121,13 +133,20 @@ class Transaction(NamedTuple):
     def initialized(
         self, timeout_ms: int, expected: ProducerEpoch | None, new_id: int, now_ms: int
     ) -> Transaction:
-        """Handle InitProducerId: raise the epoch, or switch to `new_id` with epoch 0 if the epochs are exhausted.
+        """Return the state after InitProducerId, in which the client has a new epoch and no transaction.
 
-        `expected` is None for a new producer instance, which always succeeds the current one. Because that clears
-        `last_epoch`, the predecessor cannot pass as a retry. A producer that recovers from an error sends its own id and
-        epoch as `expected` (KIP-360). If that epoch is current, it is raised and saved in `last_epoch`. If it equals
-        `last_epoch`, it has already been raised for this client, which gets the current epoch. Any other epoch belongs to a
-        fenced producer.
+        `expected` is the producer id and epoch that the client has had so far. A new producer instance sends none. A
+        producer that recovers from an error sends its own (KIP-360).
+
+        | `expected` | the client | result |
+        |---|---|---|
+        | None | is a new instance | the epoch rises; `last_epoch` is cleared, so the predecessor cannot pose as a retry |
+        | the current epoch | is recovering | the epoch rises, and the old one is saved in `last_epoch` |
+        | `last_epoch` | repeats its request | the epoch has already risen for this client, and stays |
+        | any other epoch | was fenced | PRODUCER_FENCED |
+
+        If the epoch must rise but is exhausted, the client gets the producer id `new_id` with epoch 0 instead. `new_id`
+        is NO_ID if the caller saw no need for one.
 
         Raises KafkaError PRODUCER_FENCED, CONCURRENT_TRANSACTIONS.
         """
@@ -145,11 +164,12 @@ class Transaction(NamedTuple):
             previous_id=self.producer_id if self.epoch != NO_EPOCH else NO_ID,
             next_id=NO_ID,
         )
-        # No client is given MAX_EPOCH, so in that state the latest producer has `last_epoch`.
+        # These are the epochs that the id's latest producer may have. No client is ever given MAX_EPOCH, so if the epoch
+        # has reached it, that producer still has `last_epoch`.
         latest_epochs = (self.epoch, self.last_epoch) if self.epoch == MAX_EPOCH else (self.epoch,)
         if self.is_exhausted and (expected is None or expected.epoch in latest_epochs):
             if new_id == NO_ID:
-                # The epochs ran out after the caller checked.
+                # The epochs ran out after the caller decided that no new id was needed. The client's retry gets one.
                 raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
             last_epoch = NO_EPOCH if expected is None else expected.epoch
             return fresh._replace(producer_id=new_id, epoch=0, last_epoch=last_epoch)
@@ -235,7 +255,7 @@ class Transaction(NamedTuple):
         """
         raises_epoch = client_version >= EPOCH_PER_TRANSACTION
         if raises_epoch:
-            is_retry = self._check_end(producer)
+            is_retry = self._check_end_and_detect_retry(producer)
         else:
             self.check_producer(producer)
             is_retry = self.state in _COMPLETE
@@ -243,11 +263,13 @@ class Transaction(NamedTuple):
         complete_state = TransactionState.COMPLETE_COMMIT if commit else TransactionState.COMPLETE_ABORT
         prepare_state = TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT
         if self.state is prepare_state:
+            # The same outcome is already decided. The client retries until its markers are written.
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         if self.state is complete_state and is_retry:
             return None
         if commit and is_retry and raises_epoch and self.state in _ABORTED:
-            # The coordinator aborted the transaction and raised the epoch. Clients recover from this error (KAFKA-20785).
+            # This only looks like a retry. The client is one epoch behind because the coordinator aborted the transaction,
+            # for example after a timeout. Clients can recover from this error (KAFKA-20785).
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
         aborts_empty_transaction = raises_epoch and not commit and self.is_idle and not is_retry
         if self.state is not TransactionState.ONGOING and not aborts_empty_transaction:
@@ -260,7 +282,7 @@ class Transaction(NamedTuple):
         prepared = self._prepared(prepare_state, self.epoch + 1, self.epoch, client_version, now_ms)
         return prepared._replace(next_id=new_id) if self.is_exhausted else prepared
 
-    def _check_end(self, producer: ProducerEpoch) -> bool:
+    def _check_end_and_detect_retry(self, producer: ProducerEpoch) -> bool:
         """Return whether an EndTxn of version 2 is a retry.
 
         The first attempt raised the epoch, so a retry is one epoch behind. If the first attempt exhausted the epochs, the
@@ -292,9 +314,13 @@ class Transaction(NamedTuple):
         return False
 
     def aborted_empty(self, producer: ProducerEpoch, now_ms: int) -> Transaction:
-        """Abort a transaction of a version 1 client that has no partitions yet.
+        """Return the PrepareAbort state for a transaction that has no partitions yet, for a client before version 2.
 
-        Raises KafkaError as `check_producer` does, and CONCURRENT_TRANSACTIONS until the previous transaction is complete.
+        `ended` rejects such an abort, because the coordinator has not seen the transaction begin. The shard calls this
+        method if it knows that the client tried to begin one.
+
+        Raises KafkaError as `check_producer` does, and CONCURRENT_TRANSACTIONS until the previous transaction is
+        complete.
         """
         self.check_producer(producer)
         if not self.is_idle:
@@ -302,10 +328,13 @@ class Transaction(NamedTuple):
         return self._prepared(TransactionState.PREPARE_ABORT, self.epoch, self.last_epoch, 0, now_ms)
 
     def fenced(self, now_ms: int, *, has_successor: bool) -> Transaction:
-        """Abort the transaction and raise the epoch, because it timed out or a producer has sent InitProducerId.
+        """Return the state in which the coordinator aborts the open transaction and raises the epoch.
 
-        The old epoch is saved in `last_epoch`, so that the client can recover with InitProducerId. The exception is a
-        version 1 client that `has_successor`, which is a new producer instance.
+        That happens when the transaction times out, or when a producer sends InitProducerId. `has_successor` says that
+        the sender is a new producer instance.
+
+        The old epoch is normally saved in `last_epoch`, so that the aborted client can recover with InitProducerId. It
+        is not saved if the client has a successor and uses a transaction version before 2.
         """
         assert self.state is TransactionState.ONGOING, self.state
         epoch = min(self.epoch + 1, MAX_EPOCH)
@@ -315,6 +344,7 @@ class Transaction(NamedTuple):
     def _prepared(
         self, state: TransactionState, epoch: int, last_epoch: int, client_version: int, now_ms: int
     ) -> Transaction:
+        """Return a Prepare state. If no transaction is open, the state describes an empty one that began just now."""
         is_ongoing = self.state is TransactionState.ONGOING
         return self._replace(
             state=state,

@@ -1,8 +1,12 @@
-"""The codec for ApiVersions 0 to 4. It is hand-written so that a first request need not wait for the generic codec.
+"""The codec for ApiVersions 0 to 4, the request with which a client learns which API versions the broker supports.
 
-The broker always responds. For an unknown version it sends a version 0 body with UNSUPPORTED_VERSION and the full list,
-from which the client picks a version to retry with. The response header is always version 0, because the client does not
-yet know which versions the broker supports (KIP-511).
+It is the first request on a connection. The codec is hand-written, so that a broker that has just started can respond
+before the generic codec (`cold`) has loaded its schemas. The broker calls `decode_api_versions`, and then
+`build_api_versions_response`.
+
+A client must choose a version of this request before it knows what the broker supports, so the broker responds even to a
+version that it does not know. It then sends a version 0 body with UNSUPPORTED_VERSION and the supported ranges, from which
+the client picks a version to retry with. For the same reason, the response header always has version 0 (KIP-511).
 
 Source: Apache Kafka, `ApiVersionsRequest`, `ApiVersionsResponse`.
 """
@@ -29,8 +33,9 @@ from strandline_broker.wire.primitives import (
 
 MAX_VERSION: Final = 4
 FIRST_FLEXIBLE: Final = 3
+"""The first version with compact lengths and tagged fields, which `wire.primitives` explains."""
 UNKNOWN_EPOCH: Final = -1
-_SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
+_VALID_SOFTWARE_TEXT: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _pack_prefix = struct.Struct(">iih").pack  # frame length, correlation id, error code
 _pack_range = struct.Struct(">hhh").pack  # API key, lowest version, highest version
 _pack_levels = struct.Struct(">hhB").pack  # two levels of a feature, number of tagged fields
@@ -86,7 +91,7 @@ def is_valid_software(software: ClientSoftware) -> bool:
 
     From version 3 on, other values cause INVALID_REQUEST.
     """
-    return all(_SOFTWARE.fullmatch(text) is not None for text in software)
+    return all(_VALID_SOFTWARE_TEXT.fullmatch(text) is not None for text in software)
 
 
 def build_api_versions_response(
@@ -121,6 +126,7 @@ def encode_api_versions_response(
     try:
         if FIRST_FLEXIBLE <= version <= MAX_VERSION:
             body = encode_uvarint(len(entries) + 1)
+            # The zero byte after each range is its empty block of tagged fields.
             body += b"".join(_pack_range(*entry) + b"\x00" for entry in entries)
             body += INT32.pack(throttle_time_ms) + _encode_features(version, features)
         else:
@@ -134,8 +140,9 @@ def encode_api_versions_response(
 
 
 def _encode_features(version: int, features: Features) -> bytes:
-    """Encode the tagged fields: supported features, epoch, finalized features."""
+    """Encode the tagged fields that end a response. A field that has its default value is omitted."""
     supported = [(name, low, high) for name, low, high in features.supported if version >= 4 or low != 0]
+    # The schema has a range of levels for a finalized feature too. Both ends are the level at which the cluster runs.
     finalized = [(name, level, level) for name, level in features.finalized if level != 0]
     fields: list[tuple[int, bytes]] = []
     if supported:

@@ -1,8 +1,13 @@
-"""Kafka's API keys and version ranges, and the request header.
+"""Defines which Kafka requests exist and in which versions, and decodes the header that all requests share.
 
-One table holds the versions, so the ranges that ApiVersions advertises cannot drift from those that the dispatcher accepts.
-The table lists what the protocol allows, and a `Registry` narrows it to what this broker serves. A minimum is never raised
-and a range is never reduced to a single version, because client libraries infer features from the ranges.
+Each kind of request, such as Produce, is an *API* with a numeric key and a range of versions. A client asks for the
+broker's ranges with ApiVersions, and then uses the highest version that both sides know. From some version on, most APIs
+are *flexible*: they encode lengths as varints, and allow optional *tagged fields* (KIP-482).
+
+`KAFKA_RANGES` lists what the protocol allows, and a `Registry` narrows that to what this broker serves. The same registry
+supplies the ApiVersions response and checks each incoming request, so the two cannot disagree. Client libraries infer a
+broker's features from its ranges, also from old versions that they never send. A range is therefore only ever shortened at
+its upper end, and never reduced to a single version.
 
 All APIs share one request header: int16 API key, int16 version, int32 correlation id, nullable client id and, from header
 version 2 on, tagged fields. The client id has an int16 length in every header version, so a broker can read the header of
@@ -28,6 +33,7 @@ NEVER_FLEXIBLE: Final = 1 << 15
 RESTORE_POINT_KEY: Final = 10_000
 """Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
 _FIXED_HEADER_BYTES: Final = 10
+"""The size of the API key, version, correlation id and length of the client id."""
 _unpack_header = struct.Struct(">hhih").unpack_from
 _new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
@@ -139,8 +145,9 @@ class ApiRange(NamedTuple):
         return self.min_version if self.advertised_min_version < 0 else self.advertised_min_version
 
 
-# Deliberate differences from the schemas: InitProducerId 6 is marked unstable and is not advertised. Version 0 of
-# ShareFetch and related APIs was an early-access format that Kafka 4.1 dropped.
+# Each row has the API, its lowest version, its highest version and its first flexible version. The table differs from
+# Kafka's schemas in two deliberate ways. InitProducerId 6 is left out, because Kafka marks it as unstable. Version 0 of
+# ShareFetch and related APIs is left out, because it was an early-access format that Kafka 4.1 dropped.
 KAFKA_RANGES: Final[tuple[ApiRange, ...]] = (
     ApiRange(ApiKey.PRODUCE, 3, 13, 9, advertised_min_version=0),
     ApiRange(ApiKey.FETCH, 4, 18, 12),
@@ -305,11 +312,16 @@ class Registry:
         return None
 
 
+# Bound once, because `decode_request_header` runs for every request.
 _first_flexible = FIRST_FLEXIBLE.get
 
 
 class RequestHeader(NamedTuple):
-    """The header of a request. `body_offset` is the position of the body in the frame."""
+    """The header of a request.
+
+    The response repeats `correlation_id`, by which the client matches it to the request. `client_id` is None if the
+    client sent null. `body_offset` is not on the wire. It is the position in the frame at which the body begins.
+    """
 
     api_key: int
     api_version: int

@@ -1,8 +1,16 @@
-"""The codec for AppendMirrored, Strandline's own request that copies batches with their offsets into a mirror's topic.
+"""The codec for AppendMirrored, Strandline's own request for copying batches into a topic with their offsets unchanged.
 
-The request is not advertised. It has version 0, request header version 1 and response header version 0. Its layout and its
-error codes are in docs/formats.md, and its rules are in design section 6.8. The broker decodes requests and encodes
-responses. The copier of a mirror does the opposite.
+A *mirror* keeps a copy of a topic of another cluster, the *source*. Its *copier* fetches batches from the source, and
+sends them to the leaders of the *target* topic in this cluster. Produce cannot do that job, because it assigns new
+offsets.
+
+Each append states where the copier believes that the target's log ends, and the leader appends only if that is true. A
+repeated request therefore cannot duplicate records. The response reports the partition's offsets, from which the copier
+continues. To learn them without appending, the copier sends `QUERY`.
+
+The broker uses `decode_request` and `encode_response`, and the copier uses the other two functions. ApiVersions does not
+advertise the request. It has version 0, request header version 1 and response header version 0. Its layout and error
+codes are in docs/formats.md, and its rules are in design section 6.8.
 """
 
 from __future__ import annotations
@@ -28,13 +36,15 @@ VERSION: Final = 0
 MAX_PARTITIONS: Final = 2_000
 """Most partitions in one request."""
 QUERY: Final = -1
-"""As `expected_end`: change nothing, and only report the partition's offsets."""
+"""A value of `MirroredAppend.expected_end` that appends nothing, and only asks for the partition's offsets."""
 MIRRORED_PRODUCER_BIT: Final = 1 << 62
-"""The leader sets this bit in every copied producer id. The ids of this cluster's own producers are below it."""
+"""The leader sets this bit in every copied producer id, so that it cannot collide with an id of this cluster."""
 FILLER_OFFSETS: Final = 1 << 30
-"""Most offsets in one of the empty batches with which the leader fills a gap.
+"""The most offsets that one filler batch spans.
 
-A log on its way to a distant first offset ends at a multiple of this.
+The source's offsets may have gaps, which the leader fills with empty batches. A batch stores its span as an int32, so a
+large gap needs several. If the source's first offset is far ahead, the target's log ends at a multiple of this number
+until the gap is closed.
 """
 
 _TWO_INT32: Final = struct.Struct(">ii")
@@ -43,6 +53,7 @@ _APPEND: Final = struct.Struct(">16siqqi")
 # The fields of `MirroredResult` in their order, except for the error message.
 _RESULT: Final = struct.Struct(">16sihqqqqi")
 _MAX_MESSAGE_CHARACTERS: Final = 1_000
+"""Error messages are cut to this length, so that they always fit into a string with an int16 length."""
 
 
 class MirroredAppend(NamedTuple):
@@ -56,7 +67,7 @@ class MirroredAppend(NamedTuple):
     expected_end: int
     """The log end offset that the target partition must have, or `QUERY`."""
     source_log_start: int
-    """The source's log start offset. A log without copied batches starts there."""
+    """The source's log start offset. A target log that has no copied batches yet starts at this offset."""
     records: Buffer = b""
     """Whole batches as the source stores them, in offset order, from `expected_end` on. There may be gaps."""
 
@@ -69,7 +80,10 @@ class AppendMirroredRequest(NamedTuple):
 
 
 class MirroredResult(NamedTuple):
-    """The outcome for one partition. The offsets and the epoch are -1 unless the caller reached the serving leader."""
+    """The outcome for one partition, with the target partition's offsets.
+
+    The offsets and the epoch are -1 if the request did not reach a leader that is serving the partition.
+    """
 
     topic_id: bytes
     partition: int
@@ -167,6 +181,7 @@ def decode_response_body(body: Buffer) -> AppendMirroredResponse:
 
 
 def _error_code(number: int) -> ErrorCode:
+    """Convert a number to an `ErrorCode`. A code that this version does not know becomes UNKNOWN_SERVER_ERROR."""
     try:
         return ErrorCode(number)
     except ValueError:

@@ -1,11 +1,20 @@
-"""Record batches (message format v2): the header that every batch has, and the records inside.
+"""Reads, changes and builds record batches, the unit in which Kafka sends and stores records (message format v2).
+
+A batch is a header of 61 bytes, followed by its records, which may be compressed. `BatchHeader` lists the header's
+fields in their order. The checksum covers everything after its own field:
+
+    base offset, length, leader epoch, magic, CRC | attributes, ..., record count, records
+                                                  |<--------- covered by the CRC --------->|
+
+Each record stores its offset and timestamp as differences from those in the header. The broker can therefore assign
+offsets to a whole batch by changing one field, without decompressing anything.
 
 The broker stores batches as it receives them. It overwrites the base offset and the partition leader epoch, which the
 checksum deliberately excludes. If it corrects the largest timestamp, or sets it for `message.timestamp.type=LogAppendTime`,
 it also recomputes the checksum.
 
 The second half of this module builds batches and decodes their records, for internal topics, the command line and tests.
-That takes microseconds per record, so validation, compaction and lookups use `wire.scanner`.
+That takes microseconds per record, which is too slow for validation, compaction and lookups. Those use `wire.scanner`.
 
 Source: Apache Kafka, `DefaultRecordBatch`, `DefaultRecord`, `EndTransactionMarker`, `ControlRecordType`.
 """
@@ -47,6 +56,7 @@ HEADER_SIZE: Final = 61
 LOG_OVERHEAD: Final = 12
 """Base offset and length, which the length field does not count."""
 MAGIC: Final = 2
+"""The version of the message format, which Kafka calls the magic byte. No other version is supported."""
 
 # The bits of the attributes field.
 COMPRESSION_MASK: Final = 0x07
@@ -87,15 +97,22 @@ class BatchHeader(NamedTuple):
     length: int
     """The number of bytes after the length field. See `size`."""
     leader_epoch: int
+    """The epoch of the partition leader that appended the batch."""
     magic: int
     crc: int
     attributes: int
+    """The compression type and the flags. The properties below decode them."""
     last_offset_delta: int
+    """The batch's last offset minus `base_offset`. After compaction, the batch may span more offsets than it has
+    records.
+    """
     base_timestamp: int
+    """The time to which the records' timestamps are relative. It is the first record's, unless `has_delete_horizon`."""
     max_timestamp: int
     producer_id: int
     producer_epoch: int
     base_sequence: int
+    """The producer's sequence number of the first record, by which the broker detects duplicates, or `NO_SEQUENCE`."""
     record_count: int
 
     @property
@@ -142,7 +159,10 @@ class BatchHeader(NamedTuple):
 
     @property
     def lacks_max_timestamp(self) -> bool:
-        """Whether `max_timestamp` is missing, or is older than the first record."""
+        """Whether the header shows that `max_timestamp` is wrong, so that only the records can tell the newest time.
+
+        That is the case if the field is unset, or older than the first record.
+        """
         if self.record_count <= 0:
             return False
         if self.max_timestamp < 0:
@@ -250,9 +270,14 @@ def build_batch(
 ) -> bytes:
     """Build one batch with its checksum.
 
-    Record offsets are absolute and must increase from `base_offset`. `NEXT_OFFSET` assigns the next offset. `last_offset`
-    preserves the end of a batch that lost its last records, or all of them, to compaction. `delete_horizon_ms` becomes the
-    base timestamp (KIP-534). Raises ValueError for offsets that are out of order.
+    The records' offsets are absolute, and must increase from `base_offset` on. A record whose offset is `NEXT_OFFSET`
+    follows the previous one. Most keyword arguments go into the header unchanged. These three are optional:
+
+    - `last_offset` keeps the original end of a batch that lost its last records, or all of them, to compaction.
+    - `log_append_time_ms` marks the batch as timed by the broker. Consumers then see this time on every record.
+    - `delete_horizon_ms` is when compaction may drop the batch's tombstones. It becomes the base timestamp (KIP-534).
+
+    Raises ValueError for offsets that are out of order.
     """
     entries = list(records)
     first_timestamp = entries[0].timestamp if entries else NO_TIMESTAMP
@@ -305,7 +330,7 @@ def build_batch(
     return bytes(batch)
 
 
-def _open_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader, Buffer]:
+def _decompress_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader, Buffer]:
     """Return the header of one batch and its records, decompressed. Raises DecodeError."""
     header = read_header(batch)
     if header.magic != MAGIC:
@@ -319,7 +344,7 @@ def _open_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader
 
 def scan_batch(batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES) -> Scanner:
     """Return a scanner for the records of one stored batch. Raises DecodeError or its subclass TooLargeError."""
-    header, data = _open_batch(batch, max_decompressed_bytes)
+    header, data = _decompress_batch(batch, max_decompressed_bytes)
     return Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
 
 
@@ -329,7 +354,8 @@ def iter_records(batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_B
     Keys and values are copies. The checksum is not verified (see `crc_ok`). Iteration raises DecodeError if the batch is
     malformed, expands beyond `max_decompressed_bytes` or does not match its header.
     """
-    header, data = _open_batch(batch, max_decompressed_bytes)
+    header, data = _decompress_batch(batch, max_decompressed_bytes)
+    # With LogAppendTime, the broker's timestamp in the header overrides those that the producer put into the records.
     fixed_timestamp = header.max_timestamp if header.is_log_append_time else None
     pos = 0
     try:
@@ -372,9 +398,11 @@ def build_end_txn_marker(
 
 
 def read_end_txn_marker(record: Record) -> tuple[bool, int] | None:
-    """Return (commit, coordinator epoch) of a record of a control batch, None for other control records.
+    """Decode a record of a control batch as a transaction marker.
 
-    Newer versions of the key and value may only add trailing fields. Raises DecodeError.
+    Returns whether the marker is a commit, and the epoch of the coordinator that wrote it. Returns None for a control
+    record of another type. Unknown newer versions are accepted, because they may only add trailing fields. Raises
+    DecodeError.
     """
     try:
         version, kind = _CONTROL_KEY.unpack_from(record.key or b"")
@@ -434,6 +462,7 @@ def _decode_record(data: Buffer, pos: int, end: int, base_offset: int, base_time
 
 
 def _read_bytes(data: Buffer, pos: int, end: int) -> tuple[bytes | None, int]:
+    """Decode a field that `_append_bytes` wrote, which must lie before `end`. Return it and the position after it."""
     size, pos = read_varint(data, pos)
     if size < 0:
         return None, pos

@@ -1,11 +1,18 @@
-"""The generic codec for APIs outside the hot path. It uses kio's schemas, which are loaded on first use.
+"""Encodes and decodes the Kafka APIs whose speed matters little: the *cold* ones, as opposed to the hot path.
 
-Importing kio takes a tenth of a second, and each message version takes a few milliseconds more. A broker therefore starts
-without kio and then calls `warm_up` in a thread. Requests are decoded into kio's frozen dataclasses. Responses are plain
-nested dicts and lists with kio's field names (snake_case, durations and times without `_ms`), so handlers do not import
-kio.
+Produce, Fetch, ApiVersions, Metadata and the SASL APIs have hand-written codecs. All other APIs share this one, which is
+driven by the message schemas of the kio library. `wire.schema` compiles each schema into a `Struct` that reads and
+writes one version of one message.
 
-Produce, Fetch, ApiVersions, Metadata and the SASL APIs have hand-written codecs.
+Decoding returns kio's frozen dataclasses. Encoding takes plain nested dicts and lists, so that handlers need not import
+kio or care about the version. The keys are kio's field names, which are in snake_case and have no `_ms` suffix. For
+example, this is the body of a Heartbeat response in any version:
+
+    {"error_code": ErrorCode.NONE}
+
+Importing kio takes a tenth of a second, and each message version takes a few milliseconds more. To let a broker start
+quickly, the functions here import `wire.schema` only when they are called. The broker calls `warm_up` in a thread after
+it has started, so that requests rarely pay for the loading.
 """
 
 from __future__ import annotations
@@ -34,6 +41,7 @@ _pack_request_header = struct.Struct(">hhi").pack  # API key, version, correlati
 
 @functools.cache
 def _request(api_key: int, version: int) -> Struct:
+    """Return the compiled schema of a request, loading it on first use."""
     from strandline_broker.wire.schema import struct_of
 
     return struct_of(api_key, version, is_request=True)
@@ -41,6 +49,7 @@ def _request(api_key: int, version: int) -> Struct:
 
 @functools.cache
 def _response(api_key: int, version: int) -> Struct:
+    """Return the compiled schema of a response, loading it on first use."""
     from strandline_broker.wire.schema import struct_of
 
     return struct_of(api_key, version, is_request=False)
@@ -68,6 +77,7 @@ def decode_request(api_key: int, version: int, frame: memoryview, body_offset: i
 
 
 def _new_buffer(size: int, on_error: Callable[[int], None] | None) -> bytearray:
+    """Return an output buffer of `size` zero bytes. With `on_error`, it reports each error code that is encoded into it."""
     if on_error is None:
         return bytearray(size)
     out = ErrorNotingBuffer(size)
@@ -104,7 +114,11 @@ def encode_row(
     row: Mapping[str, Any],
     on_error: Callable[[int], None] | None = None,
 ) -> EncodedRow:
-    """Pre-encode one element of the response array at `path`, for use in place of `row`. Raises EncodeError."""
+    """Encode one element of an array in a response, ahead of the response itself.
+
+    `path` names the array, such as `topics.partitions`. The caller puts the result into the body of `encode_response`
+    where the dict `row` would stand. A large response can thus be encoded piece by piece. Raises EncodeError.
+    """
     out = _new_buffer(0, on_error)
     _row_struct(api_key, version, path).write(out, row)
     return EncodedRow(out)

@@ -1,9 +1,11 @@
 """Compression of record batches, with a limit on their decompressed size.
 
 The broker stores batches as the producer compressed them, and decompresses them to read their records. A few bytes can
-claim to expand to gigabytes, so every codec checks the limit before it allocates.
+claim to expand to gigabytes, so every codec checks the limit before it allocates. The number of blocks is limited too,
+because a flood of empty blocks would cost CPU time without ever reaching the size limit.
 
-The framings are those that Kafka's Java client reads:
+A *framing* is the container format around a codec's compressed blocks. A batch that the broker accepts must be readable by
+every consumer, so the accepted framings are those that Kafka's Java client reads:
 
     codec    framing                                                         bytes after the end
     gzip     one or more members                                             ignored
@@ -11,7 +13,8 @@ The framings are those that Kafka's Java client reads:
     lz4      one frame with independent blocks                               ignored
     zstd     one or more frames                                              rejected
 
-Stored batches may also have linked LZ4 blocks or several LZ4 frames, so only `strict` rejects those.
+The Java client cannot read several LZ4 frames, or *linked* LZ4 blocks, which refer to data in earlier blocks. `decompress`
+rejects those only with `strict`, because batches that are already stored may have them and must remain readable.
 
 Source: Apache Kafka, `CompressionType`, `Lz4BlockInputStream`; snappy-java `SnappyInputStream`; the LZ4 frame format.
 """
@@ -35,12 +38,14 @@ MAX_DECOMPRESSED_BYTES: Final = 256 << 20
 _GZIP_WBITS: Final = 31  # zlib's code for the gzip framing with the largest window
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 _GZIP_INPUT_BYTES: Final = 32 << 10
+"""The size of the pieces in which zlib gets its input. See `_decompress_gzip`."""
 
 # Xerial is the publisher of snappy-java. The header ends with the version and the oldest compatible version.
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK_BYTES: Final = 32 << 10
 _SNAPPY_MAX_RATIO: Final = 64
+"""No valid snappy block expands by more than this factor, so a block that claims more is corrupt."""
 
 # Magic number, version 1 with independent blocks, 64 KiB block size, and the checksum of those two bytes.
 _LZ4_HEADER: Final = b"\x04\x22\x4d\x18\x60\x40\x82"
@@ -55,13 +60,14 @@ _LZ4_BLOCK_BYTES: Final = 64 << 10
 _LZ4_STORED: Final = 0x80000000  # set in the size of a block that is not compressed
 
 _SCRATCH_BYTES: Final = 1 << 20
+"""The size of the reusable output buffers for LZ4 and zstd. Most batches fit, and so need no new buffer."""
 # A batch may have this many blocks, plus one for every `_LIMIT_BYTES_PER_BLOCK` of its size limit.
 _MIN_BLOCKS: Final = 16
 _LIMIT_BYTES_PER_BLOCK: Final = 256
 _INT32 = struct.Struct(">i")
 _UINT32_LE = struct.Struct("<I")
 _scratch_buffers: list[memoryview] = []
-"""Idle output buffers, into which most batches fit. There is at most one for each thread that decompresses."""
+"""The reusable output buffers that are idle. A thread takes one out while it decompresses, so none is ever shared."""
 
 
 class Compression(IntEnum):
@@ -114,7 +120,11 @@ def decompress(
 
 
 def _block_allowance(limit: int) -> Iterator[int]:
-    """Yield once for each block that may be read, then raise TooLargeError. Even an empty block costs a microsecond."""
+    """Return an iterator that yields once for each block that a batch may have, and then raises TooLargeError.
+
+    The decoders loop over it instead of using `while True`. Even an empty block costs a microsecond, so the size limit
+    alone would not limit their time.
+    """
     max_blocks = _MIN_BLOCKS + limit // _LIMIT_BYTES_PER_BLOCK
     yield from range(max_blocks)
     raise TooLargeError(f"the compressed records have more than {max_blocks} blocks")
@@ -126,7 +136,8 @@ def _decompress_gzip(data: Buffer, limit: int) -> bytes:
     pos = 0
     decompressor = zlib.decompressobj(_GZIP_WBITS)
     for _ in _block_allowance(limit):
-        # zlib copies the input that follows a member, so it gets the input in pieces.
+        # At the end of each member, zlib copies all input that it has not used. With many small members, passing the whole
+        # rest each time would take quadratic time, so the input is passed in pieces.
         piece = data[pos : pos + _GZIP_INPUT_BYTES]
         if not piece:
             raise DecodeError("gzip records are truncated")
@@ -162,7 +173,8 @@ def _decompress_snappy(data: Buffer, limit: int) -> bytes:
         if len(data) - pos < _INT32.size:
             break
         (size,) = _INT32.unpack_from(data, pos)
-        if size < 0 and data[pos : pos + len(_XERIAL_HEADER)] == _XERIAL_HEADER:  # another stream begins
+        # Another stream may follow. The first bytes of its header then read as a negative block size.
+        if size < 0 and data[pos : pos + len(_XERIAL_HEADER)] == _XERIAL_HEADER:
             pos += len(_XERIAL_HEADER)
             continue
         pos += 4
@@ -185,6 +197,7 @@ def _decompress_snappy_block(block: Buffer, limit: int) -> bytes:
 
 
 def _compress_lz4(data: bytes) -> bytes:
+    """Build an LZ4 frame of independent blocks, which the Java client requires. Blocks that would grow are stored as is."""
     parts = [_LZ4_HEADER]
     view = memoryview(data)
     for start in range(0, len(data), _LZ4_BLOCK_BYTES):
@@ -199,6 +212,7 @@ def _compress_lz4(data: bytes) -> bytes:
 
 
 def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
+    """Find the end of the LZ4 frames, and decompress only those, so that trailing bytes are ignored as in Java."""
     if data[:4] != _LZ4_MAGIC:
         raise DecodeError("lz4 records do not begin with a frame")
     allowance = _block_allowance(limit)
@@ -217,7 +231,7 @@ def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
 
 
 def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
-    """Return the position after the frame that begins at `pos`."""
+    """Return the position after the frame that begins at `pos`. Each block uses up one item of `allowance`."""
     flags = data[pos + 4]
     pos += len(_LZ4_HEADER)
     if flags & _LZ4_CONTENT_SIZE:
@@ -240,7 +254,11 @@ def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
 
 
 def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit: int) -> Buffer:
-    """Decompress into successively larger buffers, because LZ4 and zstd frames need not state their content size."""
+    """Decompress into successively larger buffers, because LZ4 and zstd frames need not state their content size.
+
+    The first try uses a scratch buffer. Whenever the output does not fit, decompression starts again with a buffer that
+    is at least four times as large, up to `limit`.
+    """
     try:
         scratch = _scratch_buffers.pop()
     except IndexError:

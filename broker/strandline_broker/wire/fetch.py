@@ -1,7 +1,20 @@
-"""The hand-written codec for Fetch, versions 4 to 18.
+"""Encodes and decodes Fetch, the request with which consumers and followers read records from a partition's leader.
 
-A leader decodes requests and encodes responses in every version. A follower encodes requests and decodes responses in
-versions 15 to 18. Both sides share the struct layouts.
+Fetch is on the hot path, so this codec for versions 4 to 18 is hand-written and trades some clarity for speed. The file
+has the struct layouts and shared types first, and then three sections:
+
+| section | entry points |
+|---|---|
+| the leader decodes requests | `decode_fetch` |
+| the leader encodes responses | `encode_fetch_response`, `encode_small_fetch_response` |
+| a follower encodes requests and decodes responses | `encode_fetch_request`, `decode_fetch_response` |
+
+A leader serves every version, and a follower uses only versions 15 to 18. Versions from 12 on are *flexible*: they have
+varint lengths and optional, numbered *tagged fields*. The earlier ones are called *legacy* here.
+
+Between brokers, Strandline adds tagged fields of its own (docs/formats.md). A leader tells its followers which records are
+in the bucket (`TierUpdate`) and how far its log is compacted (`CompactionOffsets`). A follower reports where its local log
+starts (`LocalStart`), and can ask the leader to close and upload a segment early (`SealRequest`).
 
 An outgoing response is a list of parts that alternates between encoded fields and records. Records may be any object with
 a length, such as a file range for sendfile. Only a small response is one buffer, into which its records are copied.
@@ -51,26 +64,32 @@ FIRST_WITH_REPLICA_STATE: Final = 15
 FIRST_FOLLOWER_VERSION: Final = 15
 LAST_FOLLOWER_VERSION: Final = 18
 TIER_TAG: Final = 10_000
-"""Far above Kafka's own tag numbers. The tag is sent only on the inter-broker listener."""
+"""The tag of `TierUpdate` in a response, and of `LocalStart` entries in a request. It is far above Kafka's own tags."""
 COMPACTION_TAG: Final = 10_001
+"""The tag of `CompactionOffsets` in a partition of a response."""
 SEAL_TAG: Final = 10_001
-"""A tag of the request, whereas `COMPACTION_TAG` belongs to a partition of the response."""
+"""The tag of `SealRequest` entries in a request. Tags are numbered per structure, so it may equal `COMPACTION_TAG`."""
 MAX_LOCAL_STARTS: Final = 10_000
-"""The most partitions in each tagged field of a request."""
+"""The most `LocalStart` entries in one request, and also the most `SealRequest` entries. Further ones are dropped."""
 SMALL_RESPONSE_BYTES: Final = 16_000
 """The most record bytes in a response that is encoded as one buffer. Their length is a varint of at most two bytes."""
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
 LocalStart = tuple[bytes, int, int]
-"""(topic id, partition, first offset on the follower's volume). A follower sends it while its leader sends holds."""
+"""(topic id, partition, first offset on the follower's volume).
+
+A follower sends it while its leader reports lost objects (`DeletionGuard.holds`), to show which records it still has.
+"""
 SealRequest = tuple[bytes, int, int]
 """(topic id, partition, offset). A follower whose volume is filling needs the segment with that offset in the bucket."""
 Part = bytes | memoryview | FileSlice
+"""A piece of an outgoing response: encoded fields, or records in memory or in a file."""
 
 _TOPIC_ID_BYTES: Final = 16
 _DEFAULT_PAIR: Final = (-1, -1)  # the default of each tagged field that has two numbers
 _NULL_ARRAY: Final = b"\xff\xff\xff\xff"
 _SMALL_VARINTS: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04", b"\x05")
+"""The encoded varints 0 to 5, indexed by their value. A partition has at most five tagged fields."""
 _unpack_int32 = INT32.unpack_from
 _pack_int32 = INT32.pack
 _new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
@@ -134,6 +153,7 @@ _ENCODED_TIER_TAG = encode_uvarint(TIER_TAG)
 _ENCODED_COMPACTION_TAG = encode_uvarint(COMPACTION_TAG)
 _COMPACTION = struct.Struct(">qqq")
 _NO_DETAILS: Final[tuple[Any, ...]] = (None, None, None, None, None)
+"""Pads the five optional values at the end of a partition's tuple. See `encode_fetch_response`."""
 _pack_diverging = struct.Struct(">BBiqB").pack
 _pack_leader = struct.Struct(">BBiiB").pack
 _pack_snapshot = struct.Struct(">BBqiB").pack
@@ -165,7 +185,10 @@ class TierStart(NamedTuple):
 
 
 class AppendAge(NamedTuple):
-    """The leader appended the records from `offset` on at most `age_ms` ago. Unless `is_known`, they may be older."""
+    """The age of records that are not in the bucket yet, which lets a new leader keep their upload deadline.
+
+    The leader appended the records from `offset` on at most `age_ms` ago. If `is_known` is false, they may be older.
+    """
 
     offset: int
     age_ms: int
@@ -173,10 +196,13 @@ class AppendAge(NamedTuple):
 
 
 class DeletionGuard(NamedTuple):
-    """What limits the deletion of local records that are in the bucket (design section 7.9)."""
+    """Tells a follower which local records it must keep although they have been uploaded (design section 7.9).
+
+    An object in the bucket can be lost or damaged, and the replicas' local copies are then the only means to repair it.
+    """
 
     checked_through: int = (1 << 63) - 1
-    """Local retention deletes only below this offset, where the leader has checked the objects once more."""
+    """The leader has checked the objects below this offset again since their upload. Local retention stops here."""
     holds: tuple[tuple[int, int], ...] = ()
     """The ranges [start, end) whose objects are missing or damaged. No replica deletes its copy of them."""
 
@@ -208,7 +234,7 @@ class CompactionOffsets(NamedTuple):
     removed_below: int
     """Tombstones and transaction markers below this offset may be missing."""
     removals: int
-    """Increases whenever the log loses tombstones or markers."""
+    """A counter that rises whenever compaction removes tombstones or markers, so a follower can tell that it did."""
 
 
 NEVER_COMPACTED: Final = CompactionOffsets(0, 0, 0)
@@ -218,7 +244,16 @@ NEVER_COMPACTED: Final = CompactionOffsets(0, 0, 0)
 
 
 class FetchRequest:
-    """A decoded Fetch request. Fields that a version lacks have the defaults of the schema."""
+    """A decoded Fetch request. Fields that a version lacks have the defaults of the schema.
+
+    - `replica_id` and `replica_epoch` identify a follower. A consumer has -1 for both.
+    - The leader waits up to `max_wait_ms` for `min_bytes` of records, and limits the response to `max_bytes`.
+    - `isolation_level` is 1 if the consumer reads only committed transactions, and otherwise 0.
+    - `session_id` and `session_epoch` name a *fetch session*, in which the leader remembers the client's partitions. An
+      incremental request lists only new or changed partitions in `topics`, and those to drop in `forgotten` (KIP-227).
+    - `rack_id` is the consumer's rack, by which the leader can refer it to a nearby replica.
+    - `local_starts` and `seals` are Strandline's own fields, which only followers send.
+    """
 
     __slots__ = (
         "forgotten",
@@ -282,7 +317,10 @@ def decode_fetch(frame: memoryview, body_offset: int, version: int) -> FetchRequ
 
 
 def _decode_one_partition(frame: memoryview, pos: int) -> FetchRequest | None:
-    """Decode a request that names exactly one partition, as most incremental fetches do. Return None for any other."""
+    """Decode the most common request, which names exactly one partition, with a single fixed layout.
+
+    This is only a shortcut. It returns None if the bytes do not match the layout, and the general decoder then runs.
+    """
     (
         max_wait_ms,
         min_bytes,
@@ -318,11 +356,13 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
     limits: tuple[int, int, int, int, int, int]
     if version >= FIRST_WITH_REPLICA_STATE:
         limits = _unpack_limits_v15(frame, pos)
-        pos += 21
+        pos += 21  # the size of the limits
     else:
         (replica_id,) = _unpack_int32(frame, pos)
         limits = _unpack_limits_v15(frame, pos + 4)
-        pos += 25
+        pos += 25  # the size of the replica id and the limits
+    # Each count is the number of entries plus one, and 0 would be a null array. All topics share one budget of partitions,
+    # so that a request cannot make the broker allocate without limit.
     topic_count, pos = read_uvarint(frame, pos)
     partitions_left = MAX_PARTITIONS
     if not 0 < topic_count <= partitions_left:
@@ -337,7 +377,7 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         partitions: list[FetchPartition] = []
         for _ in range(count - 1):
             partitions.append(_unpack_partition_v12(frame, pos))
-            pos += 32
+            pos += 32  # the size of a partition's fixed fields
             # From version 17 on, a partition may carry a directory id and a high watermark, which only KRaft uses.
             pos = pos + 1 if frame[pos] == 0 else skip_tagged_fields(frame, pos)
         topics.append((key, partitions))
@@ -354,7 +394,8 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         and frame[pos : pos + 3] == _ONLY_REPLICA_STATE
         and frame[-1] == 0
     ):
-        # The usual request of a follower: the replica state is the only tagged field.
+        # The usual request of a follower, whose only tagged field is the replica state. The 16 bytes are the count, tag
+        # and size (3), the replica id and epoch (12), and the field's own empty block of tagged fields (1).
         replica_id, replica_epoch = _unpack_replica_state(frame, pos + 3)
     elif frame[pos] != 0:
         tags, pos = read_tagged_fields(frame, pos)
@@ -376,6 +417,7 @@ def _read_partition_offsets(field: Buffer) -> tuple[tuple[bytes, int, int], ...]
 def _read_forgotten_flexible(
     frame: memoryview, pos: int, version: int, partitions_left: int
 ) -> tuple[list[tuple[TopicKey, list[int]]], int]:
+    """Decode the partitions that the client drops from its fetch session. Return them and the position after them."""
     forgotten: list[tuple[TopicKey, list[int]]] = []
     if frame[pos] == 1:  # an empty array
         return forgotten, pos + 1
@@ -392,6 +434,7 @@ def _read_forgotten_flexible(
 
 
 def _read_topic_key(frame: memoryview, pos: int, version: int) -> tuple[TopicKey, int]:
+    """Return a topic's id, or its name before version 13, and the position after it."""
     if version >= FIRST_WITH_TOPIC_IDS:
         end = pos + 16
         if end > len(frame):
@@ -501,12 +544,22 @@ def encode_fetch_response(
     throttle_time_ms: int = 0,
     node_endpoints: Sequence[NodeEndpoint] = (),
 ) -> list[Part]:
-    """Encode a whole response frame as parts in sending order; the first begins with the length prefix.
+    """Encode a whole response frame as parts in sending order. The first part begins with the length prefix.
 
-    A partition is `(index, error code, high watermark, last stable offset, log start offset, [(producer id, first offset),
-    ...] | None, preferred read replica or -1, records | None)`. It may be followed by the diverging `(epoch, end offset)`,
-    the `(leader id, leader epoch)`, a snapshot's `(end offset, epoch)`, `TierUpdate` and `CompactionOffsets`, each of which
-    may be None.
+    `topics` pairs each topic with its partitions. A partition is a tuple of eight values, which up to five more may
+    follow. The optional values become tagged fields, and each may be None.
+
+    | position | value |
+    |---|---|
+    | 0, 1 | partition index, error code |
+    | 2, 3, 4 | high watermark, last stable offset, log start offset |
+    | 5 | the aborted transactions as (producer id, first offset) pairs, or None |
+    | 6 | the preferred read replica, or -1 |
+    | 7 | the records, or None |
+    | 8 | the (epoch, end offset) at which the follower's log diverges |
+    | 9 | the current (leader id, leader epoch) |
+    | 10 | a snapshot's (end offset, epoch) |
+    | 11, 12 | `TierUpdate`, `CompactionOffsets` |
 
     As in Kafka, records that are None are sent as empty, never as null. Empty records get no part of their own.
     """
@@ -533,10 +586,13 @@ def encode_fetch_response(
 def encode_small_fetch_response(
     correlation_id: int, session_id: int, topics: Mapping[TopicKey, Sequence[tuple[Any, ...]]]
 ) -> bytes | None:
-    """Encode a successful response of version 13 or later as one buffer, with the bytes of `encode_fetch_response`.
+    """Encode a small, successful response of version 13 or later as one buffer, which can be sent with a single write.
 
-    The caller must ensure that all records together have at most `SMALL_RESPONSE_BYTES`. Returns None if a partition has
-    tagged fields or aborted transactions, or if its records are not a readable file range.
+    The bytes are the same as those of `encode_fetch_response`. The caller must ensure that all records together have at
+    most `SMALL_RESPONSE_BYTES`.
+
+    Returns None if a partition has tagged fields or aborted transactions, or if its records are not a readable file
+    range. The caller then falls back to `encode_fetch_response`.
     """
     parts = [encode_uvarint(len(topics) + 1)]
     for topic_id, rows in topics.items():
@@ -544,7 +600,7 @@ def encode_small_fetch_response(
         for row in rows:
             if len(row) != 8:
                 return None  # the partition has tagged fields
-            index, error, high, stable, start, aborted, preferred, records = row
+            index, error, high, last_stable, start, aborted, preferred, records = row
             if aborted:
                 return None
             if type(records) is FileSlice:
@@ -555,14 +611,14 @@ def encode_small_fetch_response(
                 aborted_length = aborted is not None  # packed as 0 for a null array, or 1 for an empty one
                 if compact_length < 0x80:
                     fixed = _pack_with_1_byte_length(
-                        index, error, high, stable, start, aborted_length, preferred, compact_length
+                        index, error, high, last_stable, start, aborted_length, preferred, compact_length
                     )
                 else:
                     fixed = _pack_with_2_byte_length(
                         index,
                         error,
                         high,
-                        stable,
+                        last_stable,
                         start,
                         aborted_length,
                         preferred,
@@ -575,11 +631,12 @@ def encode_small_fetch_response(
             else:
                 parts.append(
                     _pack_without_records(
-                        index, error, high, stable, start, aborted is not None, preferred, 1
+                        index, error, high, last_stable, start, aborted is not None, preferred, 1
                     )
                 )
         parts.append(b"\x00")
     body = b"".join(parts)
+    # The frame has 16 bytes besides the body: 15 in the prefix after its length field, and the final empty tagged fields.
     return _pack_prefix_flexible(len(body) + 16, correlation_id, 0, 0, 0, session_id) + body + b"\x00"
 
 
@@ -591,8 +648,9 @@ def _encode_flexible_response(
     """Return the parts, alternating between bytes and records, and the total length of the records."""
     parts: list[Part] = []
     records_size = 0
-    # The fields since the last records are `pending`, followed by `tail`. Partitions without records go to the list, so
-    # that many of them are joined only once.
+    # All fields between two partitions' records must become one part. Those encoded so far are the items of `pending`,
+    # followed by `tail`. A partition without records goes into `pending`, because appending thousands of them to `tail`
+    # would copy the bytes again each time.
     pending: list[bytes] = []
     tail = encode_uvarint(len(topics) + 1)
     for key, partitions in topics:
@@ -605,21 +663,21 @@ def _encode_flexible_response(
         tail += name + encode_uvarint(len(partitions) + 1)
         for partition in partitions:
             if len(partition) == 8:
-                index, error, high, stable, start, aborted, preferred, records = partition
+                index, error, high, last_stable, start, aborted, preferred, records = partition
                 tags = b"\x00"
             else:
-                index, error, high, stable, start, aborted, preferred, records = partition[:8]
+                index, error, high, last_stable, start, aborted, preferred, records = partition[:8]
                 tags = _encode_partition_tags(partition)
             compact_length = 1 + (records.length if type(records) is FileSlice else len(records or b""))
             if aborted:
-                fixed = _pack_offsets_v5(index, error, high, stable, start)
+                fixed = _pack_offsets_v5(index, error, high, last_stable, start)
                 fixed += _encode_aborted_flexible(aborted)
                 fixed += _pack_int32(preferred) + encode_uvarint(compact_length)
             else:
                 aborted_length = 0 if aborted is None else 1  # a null array or an empty one
                 if compact_length < 0x80:
                     fixed = _pack_with_1_byte_length(
-                        index, error, high, stable, start, aborted_length, preferred, compact_length
+                        index, error, high, last_stable, start, aborted_length, preferred, compact_length
                     )
                 elif compact_length < 0x200000:
                     # A varint of two or three bytes, inlined.
@@ -629,14 +687,23 @@ def _encode_flexible_response(
                     if top:
                         middle |= 0x80
                         fixed = _pack_with_3_byte_length(
-                            index, error, high, stable, start, aborted_length, preferred, low, middle, top
+                            index,
+                            error,
+                            high,
+                            last_stable,
+                            start,
+                            aborted_length,
+                            preferred,
+                            low,
+                            middle,
+                            top,
                         )
                     else:
                         fixed = _pack_with_2_byte_length(
-                            index, error, high, stable, start, aborted_length, preferred, low, middle
+                            index, error, high, last_stable, start, aborted_length, preferred, low, middle
                         )
                 else:
-                    fixed = _pack_offsets_v5(index, error, high, stable, start)
+                    fixed = _pack_offsets_v5(index, error, high, last_stable, start)
                     fixed += (
                         _SMALL_VARINTS[aborted_length]
                         + _pack_int32(preferred)
@@ -672,6 +739,8 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     details = partition[8:]
     diverging, leader, snapshot, tier, compaction = details + _NO_DETAILS[len(details) :]  # pad with None
     parts = []
+    # 13 and 9 are the sizes of the fields. Each includes the final 0, which is the field's own empty block of tagged
+    # fields.
     if diverging is not None and diverging != _DEFAULT_PAIR:
         parts.append(_pack_diverging(_DIVERGING_TAG, 13, *diverging, 0))
     if leader is not None and leader != _DEFAULT_PAIR:
@@ -708,6 +777,7 @@ def _encode_tier_tags(tier: TierUpdate) -> bytes:
 def _encode_legacy_response(
     version: int, topics: Sequence[tuple[TopicKey, Sequence[tuple[Any, ...]]]]
 ) -> tuple[list[Part], int]:
+    """Return the parts and the total length of the records, as `_encode_flexible_response` does, for versions before 12."""
     parts: list[Part] = []
     records_size = 0
     pending = [_pack_int32(len(topics))]
@@ -716,12 +786,12 @@ def _encode_legacy_response(
         append(encode_string(key))  # type: ignore[arg-type]  # these versions use names
         append(_pack_int32(len(partitions)))
         for partition in partitions:
-            index, error, high, stable, start, aborted, preferred, records = partition[:8]
+            index, error, high, last_stable, start, aborted, preferred, records = partition[:8]
             size = 0 if records is None else len(records)
             if version >= 5:
-                append(_pack_offsets_v5(index, error, high, stable, start))
+                append(_pack_offsets_v5(index, error, high, last_stable, start))
             else:
-                append(_pack_offsets_v4(index, error, high, stable))
+                append(_pack_offsets_v4(index, error, high, last_stable))
             if aborted is None:
                 append(_NULL_ARRAY)
             else:
@@ -873,7 +943,7 @@ def decode_fetch_response(body: memoryview, version: int) -> FetchResponse:
 def _decode_response(body: memoryview) -> FetchResponse:
     size = len(body)
     _, error_code, session_id = _unpack_response(body, 0)
-    topic_count, pos = read_uvarint(body, 10)
+    topic_count, pos = read_uvarint(body, 10)  # after the throttle time, error code and session id
     partitions_left = MAX_PARTITIONS
     if not 0 < topic_count <= partitions_left:
         raise _bad_count(topic_count - 1)
@@ -891,9 +961,10 @@ def _decode_response(body: memoryview) -> FetchResponse:
         for _ in range(count - 1):
             # The layout assumes no aborted transactions and a length of one byte. The branches below correct that.
             index, error, high, _, start, aborted, _, length = _unpack_fetched(body, pos)
-            pos += 36
+            pos += 36  # the size of that layout
             if aborted > 1:
-                length, pos = _skip_aborted(body, pos - 6)  # back to the start of that array
+                # Go back over the array's count (1 byte), the preferred replica (4) and the length (1).
+                length, pos = _skip_aborted(body, pos - 6)
             elif length > 0x7F:
                 if body[pos] <= 0x7F:  # a varint of two bytes
                     length = length & 0x7F | body[pos] << 7
