@@ -1,4 +1,9 @@
-"""Builds and parses object keys. No other module knows their layout (design 7.1, docs/formats.md).
+"""Builds and parses the keys of the objects in the bucket. No other module knows their layout.
+
+Brokers, restores and the inspection tools find objects by listing the bucket, so a key must show what its object is and
+how new it is. Most metadata is not overwritten. The writer stores each version under a new (epoch, sequence), where the
+epoch rises with each new writer and the sequence with each write. Readers use the greatest pair, so a delayed write of
+a former leader cannot replace the work of its successor. See design 7.1 and docs/formats.md.
 
 A key consists of a prefix, which identifies the topic or partition, and a name. `TopicKeys` and `PartitionKeys` convert
 between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
@@ -27,15 +32,18 @@ from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
 MAX_OFFSET = (1 << 63) - 1
+"""Parsing rejects keys beyond these limits, because their numbers would not fit Kafka's signed integers."""
 MAX_EPOCH = (1 << 31) - 1
 MAX_SEQUENCE = (1 << 31) - 1
 MAX_PARTITION = (1 << 31) - 1
 
+# The layout of a version 7 UUID, in which `SegmentName.with_newest_ms` stores a time.
 _TIMED_UUID_VERSION = 7
 _UUID_TIME_SHIFT = 80
 _MAX_UUID_TIME_MS = (1 << 48) - 1
 _UUID_VERSION_AND_VARIANT = UUID("00000000-0000-7000-8000-000000000000").int
 _UUID_RANDOM_BITS = UUID("00000000-0000-0fff-3fff-ffffffffffff").int
+# Fragments of the patterns below. `_PARTITION` is a number without leading zeros, and also matches broker ids.
 _UUID = "[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _TOPIC = "[a-zA-Z0-9._-]{1,249}"
 _PARTITION = "0|[1-9][0-9]{0,9}"
@@ -80,13 +88,20 @@ class SegmentName(NamedTuple):
 
     @property
     def newest_ms(self) -> int | None:
-        """The time from which the object ages, or None if `with_newest_ms` did not create its name."""
+        """The time (Unix ms) from which retention measures the age of the object.
+
+        Only a name from `with_newest_ms` contains this time. For any other name the result is None.
+        """
         if self.object_id.version != _TIMED_UUID_VERSION:
             return None
         return self.object_id.int >> _UUID_TIME_SHIFT
 
     def with_newest_ms(self, newest_ms: int) -> SegmentName:
-        """Return the name with a version 7 UUID (RFC 9562), which has this time and 74 of the id's random bits."""
+        """Return a copy of the name whose object id also records `newest_ms`.
+
+        The new id is a version 7 UUID (RFC 9562). Its first 48 bits are the time, and it keeps 74 random bits of the
+        old id, so it is still unique.
+        """
         time_bits = min(max(newest_ms, 0), _MAX_UUID_TIME_MS) << _UUID_TIME_SHIFT
         random_bits = self.object_id.int & _UUID_RANDOM_BITS
         return self._replace(object_id=UUID(int=time_bits | _UUID_VERSION_AND_VARIANT | random_bits))
@@ -104,7 +119,7 @@ class PageName(NamedTuple):
 
 
 class ManifestName(NamedTuple):
-    """A manifest. The one with the greatest (epoch, sequence) is authoritative."""
+    """A manifest, which lists the segment objects of a partition. Readers use the greatest (epoch, sequence)."""
 
     leader_epoch: int
     sequence: int
@@ -114,7 +129,10 @@ class ManifestName(NamedTuple):
 
 
 class ClaimName(NamedTuple):
-    """The empty marker object that a new leader writes before it reads any manifest."""
+    """The empty marker object that a new leader writes before it reads any manifest.
+
+    A former leader that finds this object in a listing learns that its own epoch is over.
+    """
 
     leader_epoch: int
 
@@ -143,7 +161,10 @@ class TopicManifestName(NamedTuple):
 
 
 class RecordName(NamedTuple):
-    """A cluster record. The greatest name is authoritative. See `cluster_record` for the epoch."""
+    """A cluster record, which backs up cluster-wide state such as the ACLs.
+
+    Readers use the greatest name. The module `cluster_record` explains the epoch.
+    """
 
     epoch: int
     sequence: int
@@ -154,7 +175,10 @@ class RecordName(NamedTuple):
 
 
 class InventoryName(NamedTuple):
-    """A broker's inventory, with a digest of its content. Readers use the greatest name of each broker."""
+    """An inventory, in which a broker names the newest objects that it has written, so that their loss can be detected.
+
+    `digest` is a digest of the content. Readers use the greatest name of each broker.
+    """
 
     broker_id: int
     sequence: int
@@ -166,7 +190,10 @@ class InventoryName(NamedTuple):
 
 
 class PointName(NamedTuple):
-    """A restore point, named like a cluster record. The greatest name is authoritative."""
+    """A restore point, which is a consistent state of all partitions. Readers use the greatest name.
+
+    Each broker stores its share of the point in a separate object, called a part. See `restore_point`.
+    """
 
     epoch: int
     sequence: int
@@ -201,11 +228,11 @@ def parse_name(text: str) -> Name | None:
         return ClaimName(epoch) if epoch <= MAX_EPOCH else None
     match = _MANIFEST_PATTERN.fullmatch(text)
     if match is not None:
-        pair = _versioned(match)
+        pair = _epoch_and_sequence(match)
         return ManifestName(*pair) if pair is not None else None
     match = _OFFSETS_PATTERN.fullmatch(text)
     if match is not None:
-        pair = _versioned(match)
+        pair = _epoch_and_sequence(match)
         return OffsetsName(*pair) if pair is not None else None
     return None
 
@@ -213,11 +240,11 @@ def parse_name(text: str) -> Name | None:
 def parse_topic_manifest_name(text: str) -> TopicManifestName | None:
     """Parse a name relative to a topic's prefix. Return None if it is not a topic manifest."""
     match = _TOPIC_MANIFEST_PATTERN.fullmatch(text)
-    pair = _versioned(match) if match is not None else None
+    pair = _epoch_and_sequence(match) if match is not None else None
     return TopicManifestName(*pair) if pair is not None else None
 
 
-def _versioned(match: re.Match[str]) -> tuple[int, int] | None:
+def _epoch_and_sequence(match: re.Match[str]) -> tuple[int, int] | None:
     """Return the epoch and the sequence in a match, or None if either is out of range."""
     epoch, sequence = int(match["epoch"]), int(match["sequence"])
     return (epoch, sequence) if epoch <= MAX_EPOCH and sequence <= MAX_SEQUENCE else None
@@ -267,7 +294,10 @@ class PartitionKeys(NamedTuple):
         return parse_name(key[len(prefix) :]) if key.startswith(prefix) else None
 
     def after_epoch(self, leader_epoch: int) -> str:
-        """Return the key after which a listing of `MANIFESTS` contains only objects of higher epochs."""
+        """Return the key after which a listing of `MANIFESTS` contains only objects of higher epochs.
+
+        This is the key of the epoch's claim, which sorts after all manifests of that epoch. The claim need not exist.
+        """
         return self.key(ClaimName(leader_epoch))
 
 
@@ -285,7 +315,11 @@ def root_prefix(cluster_id: UUID) -> str:
 
 
 def series_of(key: str) -> str | None:
-    """Return the directory of an object that the next higher one replaces, or None for any other object."""
+    """Return the directory that identifies the key's series, or None if the object belongs to no series.
+
+    A *series* consists of the versions of one piece of metadata, such as the manifests of one partition. Within a
+    series, a higher key replaces all lower keys. Only the suffix of the key is examined.
+    """
     is_replaced = key.endswith((".cluster", ".point", ".topic", ".manifest", ".offsets"))
     return key.rpartition("/")[0] if is_replaced else None
 
@@ -311,7 +345,7 @@ def parse_record_key(key: str) -> tuple[UUID, RecordName] | None:
     match = _RECORD_PATTERN.fullmatch(key)
     if match is None:
         return None
-    pair = _versioned(match)
+    pair = _epoch_and_sequence(match)
     if pair is None:
         return None
     return UUID(match["cluster"]), RecordName(*pair)
@@ -342,7 +376,7 @@ def point_key_of_part(key: str) -> str | None:
 def parse_point_key(key: str) -> PointName | None:
     """Return the name of the restore point to which a point or part belongs, or None for any other key."""
     match = _POINT_PATTERN.fullmatch(key)
-    pair = _versioned(match) if match is not None else None
+    pair = _epoch_and_sequence(match) if match is not None else None
     return PointName(*pair) if pair is not None else None
 
 
@@ -352,7 +386,11 @@ def stamps_prefix(cluster_id: UUID) -> str:
 
 
 def stamp_key(cluster_id: UUID, number: int, token: str) -> str:
-    """Return the key of a stamp, which is an empty object (design 11.7)."""
+    """Return the key of a stamp.
+
+    A *stamp* is an empty object with a number. The cluster compares the stamps with its own state to detect that the
+    bucket is newer than the cluster, for example after a rollback (design 11.7).
+    """
     return f"{stamps_prefix(cluster_id)}{number:010}-{token}"
 
 

@@ -1,12 +1,21 @@
-"""The manifest: an immutable description of one partition's data in the bucket. This module does no I/O.
+"""The manifest, which tells readers which segment objects hold the records of a partition. This module does no I/O.
 
-An *entry* describes the records [start, end) of one segment object. Old entries spill into *pages*, which are separate
-objects. For each page the manifest keeps a reference with totals. Entries and page references are the manifest's
-*parts*. Parts ascend and are contiguous, except for gaps below the log start. The next upload begins at the manifest's
-end offset or at the log start, whichever is higher (`upload_from`).
+A listing of the bucket cannot tell them, because it also shows duplicates from retried uploads and objects that await
+deletion. The leader therefore writes a new, immutable manifest after each change. `protocol.machine` decides when, and
+`manifest_format` defines the bytes.
 
-A segment that straddles the manifest's end offset is uploaded whole, and its entry is clipped. Its `start_offset` is
-then above `base_offset`, and `start_position` locates its records in the object.
+An *entry* describes the records [start, end) of one segment object. To keep the manifest small, the leader *spills* old
+entries into *pages*, which are separate objects, and keeps only a reference to each page. Entries and page references
+are the manifest's *parts*:
+
+    | entry | entry | page of 512 entries | page of 512 entries | entry | entry |
+        ^ log start                                                  end offset ^
+
+Parts ascend and are contiguous, except for gaps below the log start. The next upload begins at the manifest's end offset
+or at the log start, whichever is higher (`upload_from`).
+
+Replicas need not roll their segments at the same offsets. If the manifest ends at 150 and a new leader has the segment
+[100, 200), it uploads the whole segment, and *clips* the entry to [150, 200).
 
 A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Replaced`, `Mended`, `Spilled` and `Unspilled`
 record completed bucket operations. The other events define what readers will see in the next manifest. Parts below the
@@ -40,28 +49,33 @@ TAIL_ENTRIES = 1024
 NO_TIMESTAMP = -1
 
 UNLIMITED = -1
+"""The value of a retention setting that imposes no limit, as in Kafka."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """Records [start_offset, end_offset) in one segment object.
-
-    The first `log_bytes` of the object are the log, and the indexes and footer follow. `start_position` is a batch
-    boundary at or shortly before the entry's first record. The timestamps cover the whole segment.
-    `has_aborted_transactions` is true if the segment's transaction index is not empty. `origin` is the prefix of another
-    partition that owns the object (restored clusters, clones), or empty. Such objects are never deleted.
-    """
+    """The records [start_offset, end_offset), which are stored in the segment object `name`."""
 
     start_offset: int
     end_offset: int
     name: SegmentName
     object_bytes: int
+    """The size of the whole object."""
     log_bytes: int
+    """The size of the record batches at the beginning of the object. The indexes and the footer follow them."""
     start_position: int
+    """The position in the object of a batch at or shortly before the entry's first record."""
     base_timestamp: int
+    """The first timestamp of the whole segment, even if the entry is clipped."""
     max_timestamp: int
+    """The largest timestamp of the whole segment, even if the entry is clipped."""
     has_aborted_transactions: bool = False
+    """Whether the segment's transaction index is not empty."""
     origin: str = ""
+    """Empty if this partition owns the object, and otherwise the key prefix of the partition that does.
+
+    Restored clusters and clones refer to the objects of their source in this way, and never delete them.
+    """
 
     def __post_init__(self) -> None:
         if not 0 <= self.name.base_offset <= self.start_offset < self.end_offset:
@@ -75,7 +89,10 @@ class Entry:
         return self.log_bytes - self.start_position
 
     def clipped(self, start_offset: int) -> Entry:
-        """Return the entry without the records below `start_offset`. `start_position` is a lower bound and stays valid."""
+        """Return the entry without the records below `start_offset`.
+
+        The object is unchanged. `start_position` stays valid, because it only has to be at or before the first record.
+        """
         return replace(self, start_offset=max(start_offset, self.start_offset))
 
     def key(self, keys: PartitionKeys) -> str:
@@ -87,8 +104,9 @@ class Entry:
 class PageRef:
     """A reference to a page of `count` entries that cover [start_offset, end_offset).
 
-    `size` and `object_bytes` are totals over the entries. `page_bytes` and `checksum` (CRC-32C) describe the page
-    object.
+    The reference repeats the totals of its entries, so that retention and lookups can often skip the page without
+    reading it. `size` and `object_bytes` are sums over the entries, and `max_timestamp` is their maximum. `page_bytes`
+    and `checksum` (CRC-32C) describe the page object itself. `origin` has the same meaning as in `Entry`.
     """
 
     start_offset: int
@@ -129,24 +147,26 @@ Part: TypeAlias = Entry | PageRef
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """One partition's data in the bucket. `name` is the epoch and sequence under which the manifest is written.
-
-    `high_watermark` and `written_at_ms` are recorded at write time. `epochs` covers the records below `end_offset`.
-    `compacted` means that the replicas keep the whole log and the bucket holds a copy of it (design 7.5). `copied_at_ms`
-    is the time at which a leader last uploaded that copy in full, or 0.
-    """
+    """One version of the list of a partition's data in the bucket."""
 
     topic_id: UUID
     partition: int
     name: ManifestName
+    """The leader epoch and sequence under which the manifest is written. It is (0, 0) in an `empty_manifest`."""
     log_start: int
+    """The first offset that readers may see. It can exceed `end_offset` if records were deleted before their upload."""
     end_offset: int
+    """The offset after the last uploaded record."""
     high_watermark: int
+    """The leader's high watermark when it wrote the manifest."""
     written_at_ms: int
     epochs: History = ()
+    """The leader epochs of the records below `end_offset`. A new leader compares its log with them."""
     parts: tuple[Part, ...] = ()
     compacted: bool = False
+    """Whether the topic is compacted. Replicas then keep the whole log, and the bucket has only a copy (design 7.5)."""
     copied_at_ms: int = 0
+    """When a leader last uploaded the copy of a compacted log in full, or 0."""
 
     @property
     def upload_from(self) -> int:
@@ -292,9 +312,10 @@ class Uploaded:
 
 @dataclass(frozen=True, slots=True)
 class Replaced:
-    """The `entries` replace all parts that end above their start offset. `epochs` are the leader's.
+    """Newly uploaded `entries` of a compacted log replace all parts that end above the first entry's start offset.
 
-    `whole_at_ms` is the current time if the entries are the leader's whole log, and None otherwise.
+    The manifest adopts the leader's `epochs` up to the new end offset. If the entries hold the leader's whole log,
+    `whole_at_ms` is the current time, and becomes `Manifest.copied_at_ms`. Otherwise it is None.
     """
 
     entries: tuple[Entry, ...]
@@ -304,7 +325,10 @@ class Replaced:
 
 @dataclass(frozen=True, slots=True)
 class Mended:
-    """`parts` replace the part `old`, whose object is unusable. They hold the same records above the log start."""
+    """A repair has stored `parts` in place of the part `old`, whose object is missing or damaged.
+
+    The new parts hold the same records, but may omit those below the log start.
+    """
 
     old: Part
     parts: tuple[Part, ...]
@@ -461,10 +485,13 @@ def removable(manifest: Manifest) -> tuple[Entry, ...]:
 
 
 def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_ENTRIES) -> tuple[Entry, ...]:
-    """Return the entries for the next page, or none if the manifest is still small.
+    """Return the entries that should move into the next page, or an empty tuple if the manifest is still small.
 
-    These are the oldest `count` entries after the last page, once there are more than `tail`. If there is no page yet,
-    the first `count` entries stay inline, because retention reaches them next and would have to load them again.
+    Pages limit the size of the manifest, which is written in full after every change. Once more than `tail` entries
+    follow the last page, the oldest `count` of them form a new page.
+
+    If there is no page yet, the first `count` entries are exempt and are not counted. Retention reaches them next, and
+    would only have to load their page again.
     """
     candidates = _trailing_entries(manifest.parts)
     if not any(isinstance(part, PageRef) for part in manifest.parts):
@@ -483,6 +510,7 @@ def _trailing_entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:
 
 
 def _position_of(manifest: Manifest, start_offset: int) -> int:
+    """Return the index of the first part that begins at or after `start_offset`."""
     return bisect_left(manifest.parts, start_offset, key=lambda part: part.start_offset)
 
 
@@ -492,7 +520,7 @@ def _is_page_of(part: Part, entries: tuple[Entry, ...]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A topic's total retention across both tiers."""
+    """A topic's retention limits. They apply to the whole log, whether its records are in the bucket or on the brokers."""
 
     retention_ms: int = UNLIMITED
     retention_bytes: int = UNLIMITED
@@ -520,6 +548,7 @@ def remote_retention(
     log_start = manifest.log_start
     parts = [part for part in manifest.parts if part.end_offset > log_start]
     has_size_limit = policy.retention_bytes >= 0
+    # How far the log exceeds the size limit. A part expires by size only if the log still reaches the limit without it.
     excess_bytes = 0
     if has_size_limit:
         excess_bytes = sum(part.size for part in parts) + local_only_bytes - policy.retention_bytes

@@ -1,4 +1,7 @@
-"""The binary encoding of manifests and pages. docs/formats.md describes every field.
+"""Converts manifests and their pages to bytes and back. `manifest` explains what they mean.
+
+Decoding does not trust the bucket. It checks the checksum, every count and the consistency of the result, and raises
+FormatError instead of returning a manifest that would mislead a reader. docs/formats.md describes every field.
 
 Each object starts with the `envelope` header. Integers are big-endian and UUIDs take 16 bytes. A *string* is a u16
 length followed by UTF-8. The encoding is canonical, so decoding and re-encoding yields the same bytes.
@@ -14,9 +17,11 @@ length followed by UTF-8. The encoding is canonical, so decoding and re-encoding
     page ref  start i64, end i64, epoch i32, object UUID, count u32, bytes of log i64, bytes of objects i64,
               max timestamp i64, bytes of the page u32, CRC-32C of the page u32, origin u16
 
-Only the manifests of compacted partitions have version 2. Earlier releases stop at them instead of offloading the log.
+Only the manifests of compacted partitions have version 2. A release that knows only version 1 rejects them. This is
+intended, because it would otherwise delete local records that a compacted partition must keep.
 
-`origin`: 0 is the manifest's own prefix, n the n-th of the list, in the order of first use.
+An *origin* is the key prefix of another partition that owns an object, as in a restored cluster. Each origin is stored
+once, in a list. A part stores the number n for the n-th origin of that list, or 0 if its own partition owns the object.
 """
 
 from __future__ import annotations
@@ -54,7 +59,9 @@ _LENGTH = struct.Struct(">H")
 _KIND = struct.Struct(">B")
 _KIND_ENTRY, _KIND_PAGE = 0, 1
 _ABORTED_TRANSACTIONS = 1
+"""The only bit that is defined in the flags of an entry."""
 _MAX_ORIGINS = 0xFFFF
+"""The number of origins is stored as a u16."""
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
@@ -108,6 +115,7 @@ def decode_manifest(data: bytes) -> Manifest:
             high_watermark=high_watermark,
             written_at_ms=written_at_ms,
             epochs=history,
+            # A page reference is the smaller of the two kinds of part.
             parts=tuple([_decode_part(reader) for _ in reader.counted(part_count, _PAGE_REF)]),
         )
         if version_of(data) == COMPACTED_VERSION:
@@ -176,7 +184,10 @@ def _check_page(entries: tuple[Entry, ...]) -> None:
 
 
 class _Origins:
-    """Foreign prefixes by number, in the order of first use."""
+    """Numbers the origins of the parts that are being encoded, so that each long key prefix is stored only once.
+
+    The empty origin has number 0 and is not stored. The others are numbered from 1, in the order of first use.
+    """
 
     def __init__(self, origins: Iterable[str]) -> None:
         self.names = [name for name in dict.fromkeys(origins) if name]
@@ -239,12 +250,16 @@ class _Reader:
         return layout.unpack(self._take(layout.size))
 
     def counted(self, count: int, smallest: struct.Struct) -> range:
-        """Return `range(count)` after checking that the remaining bytes can hold that many items."""
+        """Return `range(count)` for a loop that reads `count` items, each at least as large as `smallest`.
+
+        Raises FormatError at once if the remaining bytes cannot hold that many items.
+        """
         if count * smallest.size > len(self._data) - self._position:
             raise FormatError(f"{count} items in {len(self._data) - self._position} bytes")
         return range(count)
 
     def read_origins(self, count: int) -> None:
+        """Read the list of origins, in which `origin` later looks up the number that each part stores."""
         for _ in self.counted(count, _LENGTH):
             (length,) = self.unpack(_LENGTH)
             try:
@@ -256,13 +271,17 @@ class _Reader:
             self._origins.append(origin)
 
     def origin(self, number: int) -> str:
-        """Return the origin with this number. Origins must be numbered in order of first use."""
+        """Return the origin with this number.
+
+        The encoder numbers origins in the order of first use, so a number that skips ahead raises FormatError.
+        """
         if number > self._highest_origin + 1 or number >= len(self._origins):
             raise FormatError(f"origin {number} of {len(self._origins) - 1}")
         self._highest_origin = max(self._highest_origin, number)
         return self._origins[number]
 
     def end(self) -> None:
+        """Raise FormatError if bytes are left or an origin was never used, because the encoder produces neither."""
         if self._position != len(self._data) or self._highest_origin != len(self._origins) - 1:
             raise FormatError(f"{len(self._data) - self._position} trailing bytes, or an unused origin")
 

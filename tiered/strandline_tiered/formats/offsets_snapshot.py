@@ -1,10 +1,15 @@
-"""Snapshots of committed group offsets, which let a restore recover consumer positions from the bucket (invariant 6).
+"""Snapshots of committed group offsets, which let a restore recover consumer positions from the bucket.
 
-The records of `__consumer_offsets` are not uploaded. Instead, the coordinator of each partition periodically
+The records of `__consumer_offsets` are not uploaded. Instead, the coordinator of each of its partitions periodically
 writes a snapshot under its leader epoch and the next sequence. A snapshot is taken at the last stable offset, so it
-excludes open transactions. Each snapshot is complete, and the greatest (epoch, sequence) is authoritative.
+excludes open transactions. Each snapshot is complete, so a restore reads only the greatest (epoch, sequence).
 
-The partitions of `__share_group_state` have the same snapshots, with start offsets, and with topic ids in place of names.
+The object consists of the `envelope` header and JSON, in which each innermost array is a `CommittedOffset`:
+
+    {"endOffset": 42, "groups": {"<group>": {"<topic>": {"<partition>": [...]}}}, "leaderEpoch": 3, ...}
+
+The partitions of `__share_group_state` use the same format for share groups. There, the offset is the group's start
+offset, a topic id takes the place of the topic's name, and `share_ranges` defines the metadata.
 """
 
 from __future__ import annotations
@@ -26,8 +31,10 @@ VERSION = 1
 HEAD_BYTES = 64
 """This many bytes at the start of a snapshot include its end offset."""
 
-_NONE = -1
+_UNSET = -1
+"""The value of a leader epoch or time that is not set."""
 _PART_BYTES = 256 << 10
+"""`OffsetsEncoder` begins a new part of its output once the current part has reached this size."""
 _END_OFFSET = re.compile(rb'\{"endOffset":([0-9]{1,19}),')
 _PARTITION = re.compile("0|[1-9][0-9]{0,9}")
 
@@ -43,7 +50,7 @@ class CommittedOffset(NamedTuple):
     leader_epoch: int
     metadata: str
     committed_at_ms: int
-    expires_at_ms: int = _NONE
+    expires_at_ms: int = _UNSET
     topic_id: UUID | None = None
 
 
@@ -55,6 +62,7 @@ class TopicPartition(NamedTuple):
 
 
 Groups: TypeAlias = Mapping[str, Mapping[TopicPartition, CommittedOffset]]
+"""Committed offsets by group id, and then by partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,18 +118,18 @@ class OffsetsEncoder:
             written_at_ms,
         )
         self._parts: list[bytes] = []
-        self._is_first = True
+        self._is_first_group = True
 
     def add_group(self, group: str, topics: Iterable[bytes]) -> None:
         """Add a group with the results of `encode_topic`. Groups and topics must be added in ascending order."""
-        head = b"%s%s:{" % (b"" if self._is_first else b",", orjson.dumps(group))
-        self._is_first = False
+        head = b"%s%s:{" % (b"" if self._is_first_group else b",", orjson.dumps(group))
+        self._is_first_group = False
         self._open_part += head + b",".join(topics) + b"}"
         if len(self._open_part) >= _PART_BYTES:
             self._close_part()
 
     def finish(self) -> tuple[bytes, ...]:
-        """Return the object in parts."""
+        """Return the header and the parts of the body, whose concatenation is the object. Call this only once."""
         self._open_part += self._trailer
         self._close_part()
         return header_of(MAGIC, VERSION, self._parts), *self._parts
@@ -138,7 +146,7 @@ def decode_offsets(data: bytes) -> OffsetsSnapshot:
         partition=fields.number("partition"),
         name=OffsetsName(fields.number("leaderEpoch"), fields.number("sequence")),
         end_offset=fields.number("endOffset"),
-        groups={group: _offsets(group, topics) for group, topics in fields.mapping("groups").items()},
+        groups={group: _decode_group(group, topics) for group, topics in fields.mapping("groups").items()},
         written_at_ms=fields.number("writtenAtMs"),
     )
     fields.end()
@@ -153,15 +161,20 @@ def decode_offsets(data: bytes) -> OffsetsSnapshot:
 
 
 def peek_end_offset(head: bytes) -> int | None:
-    """Return the end offset from the first `HEAD_BYTES` of a snapshot, or None. The checksum is not verified."""
+    """Return a snapshot's end offset from its first `HEAD_BYTES`, or None if they do not have the expected form.
+
+    The end offset is the first field of the JSON, so the caller need not download a large snapshot to learn it. The
+    checksum covers the whole object and is therefore not verified.
+    """
     match = _END_OFFSET.match(head, envelope.HEADER_SIZE)
     return None if match is None else int(match[1])
 
 
-def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:
+def _decode_group(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:
+    """Validate and convert the JSON value of one group. Raises FormatError."""
     offsets: dict[TopicPartition, CommittedOffset] = {}
-    for topic, partitions in _object(topics, group).items():
-        for text, committed in _object(partitions, f"{group}.{topic}").items():
+    for topic, partitions in _require_object(topics, group).items():
+        for text, committed in _require_object(partitions, f"{group}.{topic}").items():
             where = f"{group}.{topic}.{text}"
             if not _PARTITION.fullmatch(text) or int(text) > MAX_PARTITION:
                 raise FormatError(f"SLGO.{where}: invalid partition number")
@@ -172,16 +185,17 @@ def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset
                 raise FormatError(f"SLGO.{where}: metadata {metadata!r}")
             offsets[TopicPartition(topic, int(text))] = CommittedOffset(
                 envelope.number(offset, where),
-                envelope.number(leader_epoch, where, least=_NONE),
+                envelope.number(leader_epoch, where, least=_UNSET),
                 metadata,
-                envelope.number(committed_at_ms, where, least=_NONE),
-                envelope.number(expires_at_ms, where, least=_NONE),
+                envelope.number(committed_at_ms, where, least=_UNSET),
+                envelope.number(expires_at_ms, where, least=_UNSET),
                 None if topic_id is None else envelope.uuid(topic_id, where),
             )
     return offsets
 
 
-def _object(value: object, where: str) -> dict[str, object]:
+def _require_object(value: object, where: str) -> dict[str, object]:
+    """Return `value` if it is a non-empty JSON object. Otherwise raise a FormatError that names the path `where`."""
     if not isinstance(value, dict) or not value:
         raise FormatError(f"SLGO.{where}: {value!r} is not a non-empty object")
     return value

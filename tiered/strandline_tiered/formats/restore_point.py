@@ -1,8 +1,14 @@
-"""The objects of a restore point, and how they are loaded and collected (design 7.8, docs/formats.md).
+"""Encodes, loads and deletes the objects of restore points (design 7.8, docs/formats.md).
 
-Each broker stores a *part* with the cuts of its partitions and the offsets of its groups. The *point* lists the parts and
-the partitions that they do not cover. It is stored last, so parts without a point are leftovers of an abandoned attempt.
-A part also names the previous point, which reveals the loss of a point if only parts remain.
+Partitions are uploaded independently, so their newest manifests may contain only half of a transaction. A *restore
+point* names an end offset for each partition, called its *cut*, such that the partitions and the group offsets are
+consistent with each other. A point is stored in two steps:
+
+- Each broker stores a *part*, with the cuts of its partitions and the offsets of its groups.
+- The *point* object is stored last. It lists the brokers that stored a part, and the partitions that are not covered.
+
+Parts without a point object are normally left over from an abandoned attempt. However, each part also names the
+previous point. If a part does so and the bucket has no point object at all, a point has been lost.
 """
 
 from __future__ import annotations
@@ -27,13 +33,15 @@ POINT_MAGIC = b"SLRP"
 PART_MAGIC = b"SLRA"
 VERSION = 1
 OPTED_OUT = "not uploaded"
-"""The reason for the partitions of a topic that keeps its records out of the bucket."""
+"""The reason in `Point.uncovered` for the partitions of a topic whose uploads are switched off."""
 POINTS_FAILED = "no newer point could be taken"
-"""The beginning of the reason for a withdrawal that the user has not chosen."""
+"""`Point.withdrawn` begins with this text if the point was withdrawn because of failures, and not at a user's request."""
 
 _LENGTH = struct.Struct(">I")
 _MAX_PRODUCER_EPOCH = (1 << 15) - 1
+"""Kafka stores a producer epoch as an i16."""
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError, struct.error)
+"""The errors that the decoders cause when they unpack a body of the wrong shape. They become FormatError."""
 
 PartitionId: TypeAlias = tuple[UUID, int]
 """A topic id and a partition index."""
@@ -75,7 +83,7 @@ class Part(NamedTuple):
 
 
 def group_by_reason(reasons: Mapping[PartitionId, str]) -> dict[str, dict[str, list[int]]]:
-    """Return the JSON form of uncovered partitions: their indexes by reason and topic id."""
+    """Return the JSON form of `Point.uncovered`, which is {reason: {topic id: [partition index, ...]}}."""
     grouped: dict[str, dict[str, list[int]]] = {}
     for (topic_id, index), reason in sorted(reasons.items()):
         grouped.setdefault(reason, {}).setdefault(str(topic_id), []).append(index)
@@ -134,9 +142,12 @@ def encode_part(
     cuts: Mapping[PartitionId, Cut],
     offsets: Mapping[PartitionId, Sequence[bytes]],
 ) -> tuple[bytes, ...]:
-    """Return the object in pieces.
+    """Encode one broker's part of the point `name`, as pieces whose concatenation is the object.
 
-    `previous` is the highest stored point, or (0, 0). `offsets` has the pieces of each encoded snapshot.
+    `previous` is the highest point that is already stored, or (0, 0) if there is none. `offsets` holds the encoded
+    snapshots, each in pieces. The body has this layout, where the JSON has the cuts and the size of each snapshot:
+
+        length of the JSON u32 | JSON | snapshot | snapshot | ...
     """
     topics: dict[str, list[Any]] = {}
     for (topic_id, index), cut in cuts.items():
@@ -181,6 +192,7 @@ def _head_of(body: bytes | memoryview) -> tuple[dict[str, Any], int]:
 
 
 def _cut_of(end_offset: int, manifest: Sequence[int], transactions: Sequence[Sequence[int]]) -> Cut:
+    """Validate and convert a row that `encode_part` wrote, without its partition index. Raises FormatError."""
     cut = Cut(
         envelope.number(end_offset, "end offset"),
         ManifestName(*_numbers(*manifest)) if manifest else None,
@@ -232,6 +244,7 @@ async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
     for key in dict.fromkeys((keys[0], keys[-1])):
         try:
             fields, _ = _head_of(envelope.unseal(PART_MAGIC, VERSION, await store.get(key)))
+            # (0, 0) means that there was no previous point.
             follows_a_point = any(fields["previous"])
         except (NoSuchObject, FormatError, *_MALFORMED):
             continue  # An unreadable leftover proves nothing.
@@ -240,7 +253,11 @@ async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
 
 
 async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part:
-    """Return all parts of a point as one. Raises FormatError with the key, NoSuchObject, Rejected, Unavailable."""
+    """Read the part of every broker of a point, and merge the parts into one.
+
+    The cuts of the partitions that the point does not cover are omitted. Raises FormatError with the key, NoSuchObject,
+    Rejected, Unavailable.
+    """
     cuts: dict[PartitionId, Cut] = {}
     offsets: dict[PartitionId, OffsetsSnapshot] = {}
     for broker_id in point.brokers:
@@ -255,7 +272,7 @@ async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part
 
 
 async def collect_points(store: ObjectStore, cluster_id: UUID, stored: PointName) -> None:
-    """Delete the points and parts below `stored`. Raises Rejected, Unavailable."""
+    """Delete the points and parts that are older than the newly `stored` point. Raises Rejected, Unavailable."""
     obsolete_keys: list[str] = []
     async for info in store.list(points_prefix(cluster_id)):
         name = parse_point_key(info.key)

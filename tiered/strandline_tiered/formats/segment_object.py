@@ -34,12 +34,15 @@ VERSION = 1
 BLOCK_BYTES = 1 << 20
 """Size of a checksummed block of the log."""
 _PIECES_PER_BLOCK = BLOCK_BYTES // PIECE_BYTES
+"""A *piece* is the unit in which a `Source` is read for an upload. A block is a whole number of pieces."""
 
 # The magic comes last, because the end of an object is read first. The CRC, version and magic keep their positions in all
 # versions.
 _HEAD = struct.Struct(">16siiqqqqQI")
 _SECTION = struct.Struct(">QI")
 _END = struct.Struct(">IHH8s")
+# The tail has six *sections* before the footer. The footer consists of `_HEAD` (the `SegmentInfo`, the log size and the
+# block size), one `_SECTION` (length and CRC-32C) for each section, and `_END` (CRC-32C, length, version and magic).
 _SECTIONS = 6
 # The positions of the sections in the tail. The last section has the producers.
 _BLOCK_CHECKSUMS, _OFFSET_INDEX, _TIME_INDEX, _ABORTED, _EPOCHS = range(5)
@@ -71,7 +74,9 @@ class Companions(NamedTuple):
     """The files that accompany a log file, in Kafka's formats (docs/formats.md). A missing file is empty.
 
     `aborted_transactions` lists all aborted transactions that overlap the segment, even if their markers are in a later
-    one. `epochs` and `producers` are the leader epoch history and the producer snapshot at the segment's end.
+    segment. `epochs` and `producers` are the leader epoch history and the producer snapshot at the segment's end.
+
+    The indexes store *relative offsets*, which count from the segment's base offset.
     """
 
     offset_index: bytes = b""
@@ -82,21 +87,23 @@ class Companions(NamedTuple):
 
 
 class ChecksummedLog:
-    """A `Source` that fails if the log returns other bytes than it did when its block checksums were computed.
+    """A `Source` that detects whether a log file changes while it is being uploaded.
 
-    A store checksums what it reads for the upload, so it would accept a log that was damaged after its verification.
+    The leader reads the file several times: to compute the block checksums, to verify the batches, and to upload them.
+    The store checksums only the bytes of the last read, so it would accept a file that was damaged after the
+    verification. This class records checksums during the first read, and raises OSError if a later read differs.
     """
 
-    __slots__ = ("_log", "_states", "size")
+    __slots__ = ("_log", "_running_crcs", "size")
 
     def __init__(self, log: Source) -> None:
         """Read the log once. Blocks. Raises SourceFailed."""
         self._log = log
         self.size = log.size
         # For each piece, the CRC-32C from the beginning of its block to the end of the piece.
-        self._states: list[int] = []
+        self._running_crcs: list[int] = []
         for number, piece in enumerate(pieces(log)):
-            self._states.append(crc32c(piece, self._state_before(number)))
+            self._running_crcs.append(crc32c(piece, self._crc_before(number)))
 
     def reading_from(self, log: Source) -> ChecksummedLog:
         """Return a copy that enforces the same checksums on another source of the same bytes."""
@@ -104,15 +111,16 @@ class ChecksummedLog:
         other._log = log
         return other
 
-    def _state_before(self, number: int) -> int:
-        return self._states[number - 1] if number % _PIECES_PER_BLOCK else 0
+    def _crc_before(self, number: int) -> int:
+        """Return the CRC-32C from which piece `number` continues. It is 0 for the first piece of a block."""
+        return self._running_crcs[number - 1] if number % _PIECES_PER_BLOCK else 0
 
     @property
     def block_checksums(self) -> list[int]:
-        """The CRC-32C of each block."""
-        count = len(self._states)
+        """The CRC-32C of each block, which is the running checksum after the block's last piece."""
+        count = len(self._running_crcs)
         ends = range(_PIECES_PER_BLOCK, count + _PIECES_PER_BLOCK, _PIECES_PER_BLOCK)
-        return [self._states[min(end, count) - 1] for end in ends]
+        return [self._running_crcs[min(end, count) - 1] for end in ends]
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
@@ -124,7 +132,7 @@ class ChecksummedLog:
         data = memoryview(read_exactly(self._log, data_start, data_end - data_start))
         for number in range(first_piece, end_piece):
             at = number * PIECE_BYTES - data_start
-            if crc32c(data[at : at + PIECE_BYTES], self._state_before(number)) != self._states[number]:
+            if crc32c(data[at : at + PIECE_BYTES], self._crc_before(number)) != self._running_crcs[number]:
                 raise OSError(
                     errno.EIO, f"the log has changed near byte {data_start + at} since it was first read"
                 )
@@ -144,6 +152,7 @@ class SegmentObject:
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
+        # The range may lie in the log, in the tail, or in both. This many of its bytes lie in the log.
         from_log = max(0, min(length, self.log_bytes - start))
         if from_log == length:
             return self._log.read(start, length)
@@ -173,7 +182,11 @@ def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObje
 def indexes_of(
     offset_index: bytes, time_index: bytes, offsets: range, positions: range
 ) -> tuple[bytes, bytes]:
-    """Return a segment's indexes for an object that holds only these relative offsets and positions."""
+    """Return the offset index and the time index for an object that holds only a slice of a segment.
+
+    `offsets` are the relative offsets of the slice, and `positions` are its bytes in the log file. Entries outside the
+    slice are dropped, and the others are shifted to count from the beginning of the slice.
+    """
     return (
         b"".join(
             _OFFSET_ENTRY.pack(relative - offsets.start, at - positions.start)
@@ -189,7 +202,11 @@ def indexes_of(
 
 
 def indexes_below(companions: Companions, offsets: int) -> tuple[bytes, bytes, int]:
-    """Return the indexes for an object with only the first `offsets` offsets, and their largest timestamp or -1."""
+    """Return the indexes for a segment that is truncated to the relative offsets below `offsets`.
+
+    A restore uses this when a restore point ends inside a segment. The result is the offset index, the time index, and
+    the largest timestamp that remains in the time index, or -1 if that index is empty.
+    """
     positions = [
         at for relative, at in _OFFSET_ENTRY.iter_unpack(companions.offset_index) if relative < offsets
     ]
@@ -292,7 +309,11 @@ class Tail:
         return self._sections[_ABORTED]
 
     def summary(self) -> Tail:
-        """Return a copy with only the checksums and the aborted transactions, which is all that a scan needs."""
+        """Return a small copy with only the block checksums and the aborted transactions.
+
+        A consumer that reads sequentially needs nothing else, so the cache can evict the indexes. The copy behaves as
+        if its other sections were empty.
+        """
         checksums, _, _, aborted, _, _ = self._sections
         sections = (bytes(checksums), b"", b"", bytes(aborted), b"", b"")
         size = len(checksums) + len(aborted) + _PARSED_TAIL_BYTES
@@ -365,6 +386,7 @@ def _field(entry: struct.Struct, index: memoryview, field: int) -> Callable[[int
 def parse_tail(data: Buffer, object_bytes: int) -> Tail:
     """Parse the end of an object. `data` must include everything after the log. Raises FormatError."""
     footer = parse_footer(data, object_bytes)
+    # The footer gives positions in the whole object, but `data` lacks this many bytes at the beginning.
     skipped = object_bytes - len(data)
     if footer.log_bytes < skipped:
         raise FormatError(f"the tail begins at {footer.log_bytes}, before what was read ({skipped})")

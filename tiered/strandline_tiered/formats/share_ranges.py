@@ -1,7 +1,13 @@
-"""The metadata of a share group's start offset in a snapshot: the delivery state of later records, and leader epochs.
+"""Encodes the delivery state of a share group as the metadata string of an offsets snapshot.
 
-The metadata is a list of words. `10-14:2:1` is a range: offsets 10 to 14 are in delivery state 2, and were delivered once.
-`3@12` says that leader epoch 3 begins at offset 12.
+The members of a share group acknowledge records individually, so one offset cannot describe the group's progress. A
+snapshot (see `offsets_snapshot`) stores the start offset, below which all records are finished, as if it were a
+committed offset. The metadata of that offset describes the later records, in words that are separated by spaces:
+
+    10-14:2:1   a *range*: offsets 10 to 14, inclusive, are in delivery state 2 and were delivered once
+    3@12        leader epoch 3 begins at offset 12
+
+The states are 0 (available), 2 (acknowledged), 3 (archiving) and 4 (archived). State 1 (acquired) is never stored.
 """
 
 from __future__ import annotations
@@ -44,9 +50,11 @@ def decode_ranges(metadata: str) -> tuple[list[Range], list[tuple[int, int]]]:
 
 
 def cut_ranges(metadata: str, end_offset: int) -> str:
-    """Return the metadata without the ranges from `end_offset` on. Raises FormatError.
+    """Return the metadata without the state of the records from `end_offset` on. Raises FormatError.
 
-    All epochs stay, because the partition's leader compares them with its log.
+    A restore calls this because the restored log may end before the snapshot does. New records will reuse these
+    offsets, and must not count as acknowledged. All epochs stay, because the partition's leader compares them with its
+    log.
     """
     ranges, epochs = decode_ranges(metadata)
     kept = [

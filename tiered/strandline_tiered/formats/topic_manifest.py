@@ -1,12 +1,15 @@
-"""Topic manifests, which let a restore recover a topic's definition from the bucket (design 7.1, invariant 6).
+"""Topic manifests, which let a restore recover a topic's name, partition count and configuration from the bucket.
 
-The leader of partition 0 writes one at the start of its epoch and whenever the topic changes, each with a higher
-sequence.
+The leader of partition 0 writes a topic manifest at the start of its epoch and whenever the topic changes. Readers use
+the greatest (epoch, sequence). The deletion of a topic is recorded in two stages (design 7.1):
 
-A *tombstone* is a topic manifest with a deletion time. During the grace period, a newer manifest without that time
-undeletes the topic. Once the cluster has irreversibly purged the topic's id, a broker writes the *final tombstone* and
-repeatedly sweeps all other objects (`newest_objects.sweep_purged`). An id with a tombstone is never adopted again, even
-if delayed writes land later.
+- A *tombstone* is a topic manifest with a deletion time. The data remains for a grace period, during which a newer
+  manifest without a deletion time undeletes the topic.
+- Afterwards the cluster *purges* the topic, which is irreversible. A broker writes the *final tombstone*, and then
+  *sweeps* the topic, which means that it deletes all other objects (`newest_objects.sweep_purged`).
+
+The final tombstone stays in the bucket. A delayed write that arrives after the sweep therefore cannot make the topic
+look alive again.
 """
 
 from __future__ import annotations
@@ -36,24 +39,24 @@ FINAL = TopicManifestName(MAX_EPOCH, MAX_SEQUENCE)
 
 @dataclass(frozen=True, slots=True)
 class TopicManifest:
-    """The definition of a topic at one point in time.
-
-    `name` holds the leader epoch of partition 0 and a sequence. `topic_epoch` and `config` come from the PartitionSet.
-    `config` includes the cluster's defaults, so that the topic behaves the same when it is restored elsewhere.
-    `deleted_at_ms` is set only in a tombstone. `written_at_ms` is informational. `owner` is the namespace of the
-    tenant that owns the topic, or empty.
-    """
+    """The definition of a topic at one point in time."""
 
     topic: str
     topic_id: UUID
     name: TopicManifestName
+    """The leader epoch of partition 0, and a sequence that rises with each write."""
     topic_epoch: int
+    """The epoch in the topic's PartitionSet, the Kubernetes resource from which `config` also comes."""
     partitions: int
     replicas: int
     config: Mapping[str, str] = field(default_factory=dict)
+    """The settings, including the cluster's defaults, so that the topic behaves the same if it is restored elsewhere."""
     deleted_at_ms: int | None = None
+    """When the topic was deleted, or None unless this manifest is a tombstone."""
     written_at_ms: int = 0
+    """When the manifest was written. This is only informational."""
     owner: str = ""
+    """The namespace of the tenant that owns the topic, or empty if no tenant does."""
 
 
 def encode_topic_manifest(manifest: TopicManifest) -> bytes:
@@ -104,7 +107,10 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
 
 
 def same_definition(first: TopicManifest, second: TopicManifest) -> bool:
-    """Whether two manifests are equal apart from their name, topic epoch and write time."""
+    """Whether two manifests describe the topic identically, so that the leader need not write the second one.
+
+    The name, the topic epoch and the write time are ignored.
+    """
     return first == replace(
         second, name=first.name, topic_epoch=first.topic_epoch, written_at_ms=first.written_at_ms
     )
@@ -128,7 +134,10 @@ def final_tombstone(topic: TopicKeys) -> TopicManifest:
 
 
 def swept(topic: TopicKeys, keys: Iterable[str]) -> list[str]:
-    """Return the keys of a purged topic that a sweep deletes: all except the final tombstone."""
+    """Select from `keys` the objects that the sweep of a purged topic deletes.
+
+    The final tombstone is kept, and so is any key that is not recognized as an object of this topic.
+    """
     tombstone_key = topic.key(FINAL)
     obsolete: list[str] = []
     for key in keys:

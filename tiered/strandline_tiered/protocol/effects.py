@@ -1,7 +1,11 @@
-"""Executes the bucket effects of the tiering protocol and reports each result as an event.
+"""Performs the bucket requests of the tiering protocol.
 
-The archiver handles uploads and effects on the local log. This module adds no retries to those of the store. An error
-becomes the event `Failed` and is kept in `last_failure`.
+The protocol (`machine`) does no I/O. It returns *effects*, which describe requests, and expects the outcome of each as
+an *event* (see `messages`). For example, the effect `ReadManifest` leads to `ManifestRead`, `NotFound`, `Damaged` or
+`Failed`. The *archiver*, which runs the protocol for one partition in the broker, passes to `BucketEffects` the effects
+that need only the bucket. It handles uploads and the other effects that need the local log itself.
+
+This module adds no retries to those of the store, because the protocol decides whether a request is still needed.
 """
 
 from __future__ import annotations
@@ -66,7 +70,11 @@ class BucketEffects:
         """The error of the last effect, or None if it succeeded."""
 
     async def execute(self, effect: BucketEffect) -> Event:
-        """Execute an effect and return the resulting event."""
+        """Execute an effect and return the event that reports its outcome.
+
+        An error of the store is not raised. It becomes the event `Failed`, and `last_failure` keeps the error for the
+        caller.
+        """
         try:
             event = await self._execute(effect)
         except ObjectStoreError as error:
@@ -105,10 +113,14 @@ class BucketEffects:
         names = await self._list(MANIFESTS, self._keys.after_epoch(self._leader_epoch))
         return shows_successor(names, self._leader_epoch)
 
-    async def _list(self, below: str, after: str = "") -> tuple[Name, ...]:
+    async def _list(self, directory: str, after: str = "") -> tuple[Name, ...]:
+        """Return the recognized names in a directory of the partition.
+
+        An empty `directory` lists the whole partition. If `after` is given, the listing begins after that key.
+        """
         keys = self._keys
         names = [
-            keys.parse(info.key) async for info in self._store.list(f"{keys.prefix}{below}", after=after)
+            keys.parse(info.key) async for info in self._store.list(f"{keys.prefix}{directory}", after=after)
         ]
         return tuple(name for name in names if name is not None)
 

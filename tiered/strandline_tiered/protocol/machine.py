@@ -1,31 +1,43 @@
-"""The tiering protocol of one leader epoch, as a pure state machine (design 7.3).
+"""Decides what a partition's leader uploads, publishes and deletes in the bucket (design 7.3).
 
-Successive leaders own a partition's prefix in turn, even though a deposed leader's requests may land at any later time.
-The interface is `step(state, event, context) -> (state, effects)`. `messages` defines the events and effects,
-and `rules` the safety rules that the model checker disables one by one.
+Successive leaders write to the same directory of the bucket. A deposed leader may not know yet that it is deposed, and
+its requests may arrive at any later time. This protocol ensures that no leader deletes data that another still needs,
+without relying on locks or conditional writes.
 
-1. A new leader first stores its *claim*. Only then does it list the manifests and load the newest one below its epoch.
-2. The leader uploads segments from that manifest's end offset. It writes its own manifests one at a time, each with a
-   new sequence.
-3. After each manifest, the leader *checks for a successor* by listing the claims and manifests of higher epochs. If
-   there are none, every future leader will claim after this manifest was stored, and will therefore load it or a
-   descendant. The manifest is then *confirmed*. The records that it contains may be deleted locally, and the objects
-   that it no longer references may be deleted from the bucket. Every deletion is authorized this way.
-4. If the listing shows a claim or manifest of a higher epoch, the leader is superseded and stops.
+The module is a state machine without I/O. The *archiver*, which is the part of the broker that runs it for one
+partition and leader epoch, calls `begin` and then `step` for each event. It executes the returned effects, and feeds
+their results back as events. `messages` defines both, and `rules` holds the safety rules.
 
-After an unclean election, the local log may be shorter than the manifest or diverge from it. The log is then reset to be
-empty at the offset of the next upload. The leader accepts records only after it has confirmed a manifest of its own,
-because a deposed leader's late manifest could otherwise contradict them.
+A *manifest* lists the uploaded segments (see `formats.manifest`). The leader collects changes in a private *draft*, and
+*publishes* them by writing the draft as a new manifest. The protocol has four steps:
 
-Without such an election, a mismatch means that the log or the manifest comes from another copy of the cluster (design
-11.7). The leader then changes neither. See `Mismatch`.
+    1. A new leader stores its *claim*, an empty object that is named after its epoch. Only then does it list the
+       manifests and load the newest one below its epoch.
+    2. The leader uploads segments from that manifest's end offset. It writes its own manifests one at a time, each
+       with a new sequence.
+    3. After each manifest, the leader *checks for a successor* by listing the claims and manifests of higher epochs.
+       If there are none, every future leader will claim after this manifest was stored, and will therefore load it
+       or a descendant. The manifest is then *confirmed*.
+    4. If the listing shows a claim or manifest of a higher epoch, the leader is *superseded* and stops.
 
-A compacted log is uploaded through `replacement`s instead of step 2, and its local records are never released (design
-7.5). An append and a rewrite may be in progress at the same time, so that a long rewrite does not delay new records.
+Only a confirmed manifest authorizes deletions. Replicas may delete the local records that it contains, and the leader
+may delete the objects that it no longer references. Such an object passes through three fields of `ArchiverState`:
 
-The *draft* is the content of the next manifest. It is private to the leader until it is published. To *spill* is to move
-old entries from the draft into a page, and to *unspill* is to load them back. A *scrub* lists the whole partition and
-deletes the objects that nothing references.
+    dropped from the draft --> garbage --a manifest without it is confirmed--> condemned --> deleting
+
+A *scrub* lists the whole partition, and condemns the unreferenced objects that this process has missed, such as the
+uploads of a leader that crashed. To *spill* is to move old entries from the draft into a separate object, called a
+*page*, and to *unspill* is to load them back.
+
+After an unclean election, the leader is *recovering*, and its log may be shorter than the manifest or diverge from it.
+The log is then reset to be empty at the offset of the next upload. The leader accepts records only after it has
+confirmed a manifest of its own, because a deposed leader's late manifest could otherwise contradict them. Without such
+an election, a mismatch means that the log or the manifest comes from another copy of the cluster (design 11.7). The
+leader then changes neither, and is *stuck*. See `Mismatch`.
+
+A compacted log is uploaded through appends and rewrites (see `replacement`) instead of step 2, and the replicas keep
+all its records (design 7.5). An append and a rewrite may be in progress at the same time, so that a long rewrite does
+not delay new records.
 """
 
 from __future__ import annotations
@@ -198,7 +210,7 @@ class ArchiverState:
     partition: int
     leader_epoch: int
     may_write: bool
-    """False if the leader resumed its epoch after a clean stop (design 3.3). It then only claims and reads."""
+    """False if the leader has resumed its epoch after a clean stop (design 3.3). It then only claims and reads."""
     recovering: bool
     """The election was unclean or may have lost data, and no leader has recovered since."""
     phase: ArchiverPhase
@@ -227,22 +239,25 @@ class ArchiverState:
     rewrite: Replacement | None = None
     """The replacement in progress that starts below the draft's end."""
     retired_pages: tuple[PageRef, ...] = ()
-    """Replaced pages whose entries are being read, because their objects are garbage too."""
+    """Pages that a rewrite has dropped from the draft. They are still read, to learn which segments are garbage."""
     is_spilling: bool = False
+    """A `PutPage` is in progress."""
     is_unspilling: bool = False
+    """The draft's first part is a page, and a `ReadPage` was issued to load its entries back into the draft."""
     is_scrubbing: bool = False
+    """The `ListAll` of a scrub is in progress."""
 
     garbage: tuple[Garbage, ...] = ()
     """Unreferenced objects that await the confirmation of a manifest."""
     condemned: tuple[Name, ...] = ()
-    """Objects that may be deleted."""
+    """Objects whose deletion is authorized. They wait for the next delete request, or for a newer restore point."""
     deleting: tuple[Name, ...] = ()
     """The objects of the delete request in progress."""
 
     repairing: Part | None = None
     """The part whose unusable objects are being replaced."""
     is_final_copy: bool = False
-    """The topic is no longer compacted, and the rewrite in progress began after that change."""
+    """The topic is no longer compacted, and the rewrite in progress began after that change. See `_record_policy`."""
     problem: str = ""
     """Why the archiver is stuck, or why retention cannot proceed."""
     rebuild_from: int | None = None
@@ -260,24 +275,26 @@ class ArchiverState:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The inputs of a step besides the state and the event. `now_ms` is only recorded in manifests.
-
-    `max_uploads` limits the uploads that are running or waiting for earlier ones. See `spillable` for `tail_entries` and
-    `page_entries`. `may_mark_compacted` is false while some broker cannot read the manifest of a compacted partition.
-    `deletable` holds the condemned objects that no restore point needs, and is None if points are off (design 7.8).
-    """
+    """The inputs of a step besides the state and the event."""
 
     local: LocalLog
     now_ms: int
+    """The wall clock. It is only recorded in manifests, and no decision depends on it."""
     max_uploads: int = 2
+    """The limit on segment uploads that are running or waiting for earlier ones. With 0, no upload of any kind starts."""
     tail_entries: int = TAIL_ENTRIES
+    """A page is spilled once more than this many entries follow the last page. See `spillable`."""
     page_entries: int = PAGE_ENTRIES
+    """The number of entries in a new page."""
     rules: Rules = RULES
     may_mark_compacted: bool = True
+    """False while some broker runs a release that cannot read the manifest of a compacted partition."""
     deletable: frozenset[Name] | None = None
+    """The condemned objects that no restore point needs, or None if points are off. See `point_pins`."""
 
 
 Step: TypeAlias = tuple[ArchiverState, tuple[Effect, ...]]
+"""The next state, and the effects that the archiver must execute."""
 
 
 def begin(
@@ -300,14 +317,20 @@ def may_append(state: ArchiverState, rules: Rules = RULES) -> bool:
 
 
 def step(state: ArchiverState, event: Event, context: Context) -> Step:
-    """Return the state after an event, and the effects to execute."""
+    """Return the state after an event, and the effects to execute.
+
+    A step has two stages. The first only applies the event to the state, apart from direct follow-up requests. The
+    second examines the new state and starts all work that has become possible. A failed upload, for example, is simply
+    forgotten in the first stage, and the second stage plans it again.
+    """
     state, effects = _handle(state, event, context)
     for effect in effects:
         if isinstance(effect, ResetLocalLog):
             # The old log is about to be discarded, so the rest of this step must not upload any of it.
             context = replace(context, local=_log_after_reset(effect, context.local))
     if _is_writer(state):
-        # After every event, start whatever work has become possible. The order matters.
+        # After every event, start whatever work has become possible. The order matters, because the first six
+        # functions change the draft or plan its changes, and `_write_manifest` then publishes the draft.
         for start_work in (
             _record_policy,
             _absorb_uploads,
@@ -315,9 +338,9 @@ def step(state: ArchiverState, event: Event, context: Context) -> Step:
             _plan_uploads,
             _plan_replacements,
             _plan_pages,
-            _write,
+            _write_manifest,
             _check_successor,
-            _delete,
+            _delete_condemned,
         ):
             state, new_effects = start_work(state, context)
             effects += new_effects
@@ -346,22 +369,22 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case Stored(PutManifest(manifest)) if manifest == state.writing:
             return replace(state, writing=None, published=manifest), ()
         case Listed(ListManifests(), names) if state.phase is ArchiverPhase.LISTING:
-            return _listed(state, names, context)
+            return _load_newest_manifest(state, names, context)
         case Listed(CheckSuccessor(name), names) if (
             state.confirming is not None and name == state.confirming.name
         ):
-            return _successor_checked(state, names, context)
+            return _finish_successor_check(state, names, context)
         case Listed(ListAll(), names, paged) if state.is_scrubbing:
-            return _scrubbed(state, names, paged, context)
+            return _finish_scrub(state, names, paged, context)
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
             if manifest.name != name:
                 return _stuck(state, f"{name} contains the manifest {manifest.name}")
-            return _loaded(state, manifest, context, records_differ=event.records_differ)
+            return _adopt_manifest(state, manifest, context, records_differ=event.records_differ)
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
             # A newer manifest replaced this one after the listing, so list again.
             return replace(state, phase=ArchiverPhase.LISTING, loading=None), (ListManifests(),)
         case Damaged(ReadManifest(name), problem, is_newer) if state.phase is ArchiverPhase.LOADING:
-            return _damaged(state, f"{name}: {problem}", context, is_newer=is_newer)
+            return _handle_unreadable_manifest(state, f"{name}: {problem}", context, is_newer=is_newer)
         case SegmentUploaded(entry):
             return _with_upload(state, entry), ()
         case RangeUploaded():
@@ -371,17 +394,18 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case RaiseLogStart(log_start) if _is_writer(state):
             return _raise_log_start(state, min(log_start, context.local.high_watermark), context), ()
         case PageNeeded() if _is_writer(state):
-            return _need_page(state)
+            return _begin_unspill(state)
         case PageStored(page):
-            return _page_stored(state, page, context), ()
+            return _finish_spill(state, page, context), ()
+        # A page is read for one of two reasons: a rewrite has retired it, or retention needs its entries.
         case PageRead(page, entries) if page in state.retired_pages:
-            return _retired_page_read(state, page, entries, context.rules)
+            return _discard_retired_page(state, page, entries, context.rules)
         case NotFound(ReadPage(page)) | Damaged(ReadPage(page)) if page in state.retired_pages:
-            return _retired_page_read(state, page, (), context.rules)
+            return _discard_retired_page(state, page, (), context.rules)
         case PageRead(page) | NotFound(ReadPage(page)) | Damaged(ReadPage(page)) if _is_replaced(state, page):
             return state, ()
         case PageRead(page, entries):
-            return _page_read(state, page, entries, context), ()
+            return _finish_unspill(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
             # Retention cannot proceed until the page is repaired, but all other work continues.
             problem = f"{page.name} is missing from the bucket"
@@ -389,11 +413,11 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case Damaged(ReadPage(page), problem):
             return replace(state, problem=problem), (Report(f"{page.name}: {problem}"),)
         case ScrubDue() if _is_writer(state) and not state.is_scrubbing:
-            return _scrub(state, context)
+            return _begin_scrub(state, context)
         case Deleted(names) if names == state.deleting:
             return replace(state, deleting=()), ()
         case Failed(effect):
-            return _failed(state, effect)
+            return _handle_failure(state, effect)
         case _:  # LogChanged, and stale results
             return state, ()
 
@@ -404,22 +428,24 @@ def _handle_stopped(state: ArchiverState, event: Event, context: Context) -> Ste
         return _abandon_records(state, event.log_start, context)
     is_replaceable = state.rebuild_from is not None or state.mismatch is Mismatch.DIVERGED
     if is_replaceable and isinstance(event, ManifestRebuilt):
-        return _rebuilt(state, event.manifest, context)
+        return _adopt_rebuilt_manifest(state, event.manifest, context)
     return state, ()
 
 
 def _handle_damage(
     state: ArchiverState, event: RepairDue | Repaired | MetadataLost, context: Context
 ) -> Step:
+    """Handle the events about missing or damaged objects. They are ignored unless the leader has a draft and may write."""
     if state.draft is None or not state.may_write:
         return state, ()
     match event:
         case MetadataLost(ClaimName() as claim):
             return state, (PutClaim(claim),)
+        # The newest manifest is lost. The draft has its content, so write the draft again under a new name.
         case MetadataLost():
             return replace(state, is_dirty=True), ()
         case RepairDue(part):
-            # A page that is being stored would bring the old entry back.
+            # Repairs run one at a time. They also wait for a spill, because its page may contain the damaged entry.
             if state.repairing is not None or state.is_spilling or part not in state.draft.parts:
                 return state, ()
             return replace(state, repairing=part), (Repair(part),)
@@ -433,13 +459,14 @@ def _handle_damage(
                 state,
                 draft=apply(state.draft, Mended(old, parts)),
                 is_dirty=True,
+                # If the repaired part is the page that retention was reading, that read is no longer needed.
                 is_unspilling=state.is_unspilling and old != state.draft.parts[0],
                 problem="",
             )
             return _remove_expired_entries(_with_garbage(state, obsolete, context.rules), context), ()
 
 
-def _failed(state: ArchiverState, effect: Effect) -> Step:
+def _handle_failure(state: ArchiverState, effect: Effect) -> Step:
     """Handle an effect that failed. Either repeat it at once, or clear its state so that it can be planned again."""
     match effect:
         case PutClaim() | ListManifests() | ReadManifest() | ReadPage():
@@ -466,7 +493,7 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
             return state, ()
 
 
-def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
+def _load_newest_manifest(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
     """Load the newest manifest below this epoch, or start with an empty one if there is none."""
     rules = context.rules
     if state.may_write and rules.is_epoch_used(names, state.leader_epoch):
@@ -483,15 +510,23 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
         # The successor may have collected all older manifests, so the bucket must not be treated as empty.
         return _superseded(state)
     empty = empty_manifest(state.topic_id, state.partition, context.local.log_start)
-    return _loaded(state, empty, context)
+    return _adopt_manifest(state, empty, context)
 
 
-def _loaded(
+def _adopt_manifest(
     state: ArchiverState, manifest: Manifest, context: Context, *, records_differ: bool = False
 ) -> Step:
-    """Adopt a manifest, after comparing it with the local log.
+    """Adopt a manifest as the draft and become READY, unless it conflicts with the local log.
 
-    If the log is shorter than the manifest or diverges, a recovering leader resets its log. Any other leader is stuck.
+    The first matching row applies:
+
+        the manifest belongs to another partition                  stuck
+        there is a gap between the manifest and the local log      stuck, but a rebuild may fill the gap
+        the log is shorter or diverges after a clean election      stuck, with a `Mismatch`
+        the log is shorter or diverges after an unclean election   READY, and the log is reset
+        the log continues the manifest                             READY
+
+    See `ManifestRead` for `records_differ`.
     """
     local, rules = context.local, context.rules
     log_start = max(local.log_start, state.abandoned_below)
@@ -524,8 +559,9 @@ def _loaded(
         problem = _describe_mismatch(manifest, agreed_end, local)
         if rules.may_replace_manifest(local.is_whole_compacted_log, is_intact=True):
             return _start_new_copy(state, problem, context)
-        return _stuck(replace(state, mismatch=_mismatch(manifest, agreed_end, context)), problem)
-    # A compacted log may lack records that were superseded by records which the election has lost.
+        return _stuck(replace(state, mismatch=_classify_mismatch(manifest, agreed_end, context)), problem)
+    # The cleaner may have removed a record in favor of a later one, which the election has then lost. The log now has
+    # neither, so it must be downloaded from the bucket.
     is_incomplete = bool(manifest.parts) and local.end_offset < local.compaction.superseded_below
     if state.recovering and (needs_reset or is_incomplete or _is_blank(state, manifest, local)):
         last_part = manifest.parts[-1] if manifest.parts else None
@@ -539,7 +575,8 @@ def _loaded(
         loading=None,
         draft=manifest,
         published=manifest,
-        # Only a confirmed manifest of this epoch releases local records, or moves the log start of the replicas.
+        # Write the loaded content again under this epoch if anything waits for a confirmed manifest: the deletion of local
+        # records, the end of the recovery, or a higher log start for the replicas.
         is_dirty=bool(manifest.parts) or state.recovering or manifest.log_start > local.log_start,
     )
     if state.may_write:
@@ -553,9 +590,11 @@ def _describe_mismatch(manifest: Manifest, agreed_end: int, local: LocalLog) -> 
     return f"{manifest.name} ends at {manifest.end_offset}; the local log matches it only up to {agreed_end}"
 
 
-def _mismatch(manifest: Manifest, agreed_end: int, context: Context) -> Mismatch:
+def _classify_mismatch(manifest: Manifest, agreed_end: int, context: Context) -> Mismatch:
+    """Decide whether the log is merely behind the manifest, or has records that the manifest lacks."""
     local = context.local
-    # Two copies of a cluster may have begun the same epoch at different offsets.
+    # Two copies of a cluster may have begun the same epoch at different offsets. If the last supposedly common record has
+    # different epochs on the two sides, no record can be assumed to be common.
     if epoch_at(manifest.epochs, agreed_end - 1) != epoch_at(local.epochs, agreed_end - 1):
         agreed_end = 0
     is_behind = context.rules.is_prefix(max(agreed_end, local.start_offset), local.end_offset)
@@ -565,7 +604,7 @@ def _mismatch(manifest: Manifest, agreed_end: int, context: Context) -> Mismatch
 def _start_new_copy(state: ArchiverState, problem: str, context: Context) -> Step:
     """Ignore the unusable manifest of a compacted log, which is complete on disk. A later scrub deletes its objects."""
     empty = empty_manifest(state.topic_id, state.partition, context.local.log_start)
-    state, effects = _loaded(state, empty, context)
+    state, effects = _adopt_manifest(state, empty, context)
     return state, (Report(f"{problem}; the compacted log is uploaded again"), *effects)
 
 
@@ -595,14 +634,16 @@ def _abandon_records(state: ArchiverState, log_start: int, context: Context) -> 
     return state, (ListManifests(),)
 
 
-def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: bool) -> Step:
+def _handle_unreadable_manifest(
+    state: ArchiverState, problem: str, context: Context, *, is_newer: bool
+) -> Step:
     """Stop at an unreadable manifest, unless the local log has every record that is still needed.
 
     That is the case for a complete compacted log, or after an administrator has deleted all other records.
     """
     if state.abandoned_below and state.abandoned_below >= context.local.start_offset:
         empty = empty_manifest(state.topic_id, state.partition, state.abandoned_below)
-        return _loaded(state, empty, context)
+        return _adopt_manifest(state, empty, context)
     may_replace = context.rules.may_replace_manifest(context.local.is_whole_compacted_log, is_intact=is_newer)
     if may_replace and not state.recovering:
         return _start_new_copy(state, problem, context)
@@ -612,17 +653,21 @@ def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: 
 
 
 def _allow_rebuild(state: ArchiverState, log_start: int, local: LocalLog) -> ArchiverState:
-    """Allow a rebuild of the manifest if the leader's epochs are authoritative and no record was ever compacted."""
+    """Record whether the archiver may rebuild the manifest from the segment objects (see `rebuild`).
+
+    A rebuild relies on the leader's epoch history, which cannot be trusted while the leader is recovering. It also
+    cannot combine the objects of a log from which the cleaner has removed records.
+    """
     is_allowed = state.may_write and not state.recovering and local.compaction.superseded_below <= log_start
     return replace(state, rebuild_from=log_start if is_allowed else None)
 
 
-def _rebuilt(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
+def _adopt_rebuilt_manifest(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     """Continue from a rebuilt manifest if the local log continues it, and stay stuck otherwise."""
     state = replace(state, rebuild_from=None)
     if context.local.start_offset > manifest.upload_from:
         return state, ()
-    state, effects = _loaded(replace(state, problem="", mismatch=None), manifest, context)
+    state, effects = _adopt_manifest(replace(state, problem="", mismatch=None), manifest, context)
     return replace(state, is_dirty=True), effects
 
 
@@ -654,7 +699,10 @@ def _record_policy(state: ArchiverState, context: Context) -> Step:
 
 
 def _absorb_uploads(state: ArchiverState, context: Context) -> Step:
-    """Move the finished uploads that continue the draft into it."""
+    """Move finished uploads into the draft, in the order of their offsets.
+
+    Uploads run concurrently, but a manifest may have no gap. A finished upload therefore waits for the earlier ones.
+    """
     assert state.draft is not None
     draft, uploads = state.draft, state.uploads
     obsolete: list[Name] = []
@@ -725,7 +773,10 @@ def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
 
 
 def _needs_replacements(draft: Manifest, local: LocalLog) -> bool:
-    """Whether the cleaner may change, or has changed, the records that are not uploaded yet."""
+    """Whether new records must be uploaded as a `Replacement`, instead of segment by segment.
+
+    That is necessary if the cleaner may change, or has already changed, records that are not uploaded yet.
+    """
     if local.is_compacted or draft.compacted:
         return True
     cleaned_below = max(local.compaction.superseded_below, local.compaction.removed_below)
@@ -739,6 +790,7 @@ def _replacement_of(state: ArchiverState, effect: UploadRange) -> Replacement:
 
 
 def _with_replacement(state: ArchiverState, new: Replacement | None, *, is_rewrite: bool) -> ArchiverState:
+    """Set the rewrite or the append to `new`. None ends it, whether it was completed or abandoned."""
     if not is_rewrite:
         return replace(state, append=new)
     return replace(state, rewrite=new, is_final_copy=state.is_final_copy and new is not None)
@@ -794,7 +846,7 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
     assert draft is not None
     replaced_parts = parts_above(draft, replacement.entries[0].start_offset)
     pages = tuple(part for part in replaced_parts if isinstance(part, PageRef))
-    # Retired pages are read one at a time. If a read is in progress, `_retired_page_read` starts the next one.
+    # Retired pages are read one at a time. If a read is in progress, `_discard_retired_page` starts the next one.
     page_reads = (ReadPage(pages[0]),) if pages and not state.retired_pages else ()
     whole_at_ms = context.now_ms if replacement.is_whole else None
     state = replace(
@@ -813,7 +865,9 @@ def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
     return state.draft is not None and page not in state.draft.parts[:1]
 
 
-def _retired_page_read(state: ArchiverState, page: PageRef, entries: Sequence[Entry], rules: Rules) -> Step:
+def _discard_retired_page(
+    state: ArchiverState, page: PageRef, entries: Sequence[Entry], rules: Rules
+) -> Step:
     """Record a replaced page and its objects as garbage, and read the next replaced page."""
     remaining_pages = tuple(other for other in state.retired_pages if other != page)
     parts: tuple[Entry | PageRef, ...] = (*entries, page)
@@ -859,14 +913,18 @@ def _raise_log_start(state: ArchiverState, log_start: int, context: Context) -> 
 
 
 def _remove_expired_entries(state: ArchiverState, context: Context) -> ArchiverState:
+    """Drop the entries below the log start from the draft, and record their objects as garbage.
+
+    An object with an origin belongs to another partition, so this leader never deletes it.
+    """
     assert state.draft is not None
     expired = [entry.name for entry in removable(state.draft) if not entry.origin]
     state = replace(state, draft=apply(state.draft, EntriesRemoved()))
     return _with_garbage(state, expired, context.rules)
 
 
-def _need_page(state: ArchiverState) -> Step:
-    """Request the draft's first part if it is a page."""
+def _begin_unspill(state: ArchiverState) -> Step:
+    """Start to read the draft's first part if it is a page, so that retention can expire its entries one by one."""
     assert state.draft is not None
     first = state.draft.parts[0] if state.draft.parts else None
     if state.is_unspilling or not isinstance(first, PageRef):
@@ -880,7 +938,7 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     assert draft is not None
     effects: tuple[Effect, ...] = ()
     if draft.parts and draft.parts[0].start_offset < draft.log_start:
-        state, effects = _need_page(state)
+        state, effects = _begin_unspill(state)
     # A new page could contain the offset at which the rewrite starts.
     if state.is_spilling or state.rewrite is not None or state.repairing is not None:
         return state, effects
@@ -890,7 +948,7 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     return replace(state, is_spilling=True), (*effects, PutPage(entries))
 
 
-def _page_stored(state: ArchiverState, page: PageRef, context: Context) -> ArchiverState:
+def _finish_spill(state: ArchiverState, page: PageRef, context: Context) -> ArchiverState:
     """Replace the draft's entries with a reference to the page that now holds them."""
     draft = state.draft
     assert draft is not None
@@ -901,7 +959,7 @@ def _page_stored(state: ArchiverState, page: PageRef, context: Context) -> Archi
     return replace(state, draft=apply(draft, Spilled(page)), is_dirty=True)
 
 
-def _page_read(
+def _finish_unspill(
     state: ArchiverState, page: PageRef, entries: tuple[Entry, ...], context: Context
 ) -> ArchiverState:
     """Replace the draft's first page with its entries."""
@@ -913,7 +971,7 @@ def _page_read(
     return _remove_expired_entries(state, context)
 
 
-def _write(state: ArchiverState, context: Context) -> Step:
+def _write_manifest(state: ArchiverState, context: Context) -> Step:
     """Write the draft if it has changed and no other manifest is being written."""
     assert state.draft is not None
     assert state.published is not None
@@ -929,6 +987,7 @@ def _write(state: ArchiverState, context: Context) -> Step:
     name = ManifestName(state.leader_epoch, sequence)
     stamped = Stamped(name, context.local.high_watermark, context.now_ms)
     manifest = apply(state.draft, stamped)
+    # The former manifest can be deleted once the new one is confirmed.
     garbage = state.garbage
     # Sequence 0 is the name of an empty manifest that was never written.
     if former.sequence > 0 and former < name:
@@ -948,8 +1007,8 @@ def _check_successor(state: ArchiverState, context: Context) -> Step:
     return replace(state, confirming=published), (CheckSuccessor(published.name),)
 
 
-def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
-    """Stop if there is a successor. Otherwise confirm the manifest and release the garbage that it covers."""
+def _finish_successor_check(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
+    """Stop if there is a successor. Otherwise confirm the manifest, and condemn the garbage that it has dropped."""
     assert state.confirming is not None
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
@@ -961,9 +1020,10 @@ def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: C
     return state, (Release(confirmed.end_offset, confirmed.log_start),)
 
 
-def _delete(state: ArchiverState, context: Context) -> Step:
+def _delete_condemned(state: ArchiverState, context: Context) -> Step:
     """Delete condemned objects, one request at a time."""
     deletable = context.deletable
+    # An empty set means that a restore point may need every condemned object. None means that points are off.
     if state.deleting or not state.condemned or deletable == frozenset():
         return state, ()
     names = tuple(name for name in state.condemned if deletable is None or name in deletable)[:MAX_DELETE]
@@ -974,7 +1034,7 @@ def _delete(state: ArchiverState, context: Context) -> Step:
     return replace(state, deleting=names, condemned=still_condemned), (Delete(names),)
 
 
-def _scrub(state: ArchiverState, context: Context) -> Step:
+def _begin_scrub(state: ArchiverState, context: Context) -> Step:
     """List the whole partition, provided that a manifest of this epoch is stored."""
     assert state.published is not None
     if not context.rules.is_own(state.published.name, state.leader_epoch):
@@ -983,7 +1043,7 @@ def _scrub(state: ArchiverState, context: Context) -> Step:
     return replace(state, is_scrubbing=True), (ListAll(),)
 
 
-def _scrubbed(
+def _finish_scrub(
     state: ArchiverState, names: tuple[Name, ...], paged: Collection[Name], context: Context
 ) -> Step:
     """Condemn unreferenced objects. The listing followed a manifest of this epoch, so it is also a successor check."""
@@ -999,11 +1059,13 @@ def _scrubbed(
 def uncollected(
     state: ArchiverState, names: tuple[Name, ...], paged: Collection[Name] = (), rules: Rules = RULES
 ) -> tuple[Name, ...]:
-    """Return the manifests, claims, segments and pages that a scrub of this listing deletes.
+    """Return the manifests, claims, segments and pages that a scrub deletes, given the listing `names`.
 
-    Older manifests are deleted first. Segments and pages are deleted only when no manifest of a lower epoch remains.
-    `paged` holds the pages that the scrub has read and the objects of their entries. Any other page may reference any
-    segment below its end, so these segments are kept.
+    As long as the listing has a manifest of a lower epoch, only the manifests and claims of lower epochs are returned.
+    A later scrub then deletes the unreferenced segments and pages.
+
+    `paged` holds the names of the pages that the scrub has read, and of the segments that those pages reference. A page
+    that was not read may reference any segment below its end offset, so all these segments are kept.
     """
     # The manifests and claims of lower epochs.
     older_names = [
@@ -1041,7 +1103,10 @@ def uncollected(
 
 
 def _is_settled(state: ArchiverState) -> bool:
-    """Whether the confirmed manifest references every object that this leader has stored and may still publish."""
+    """Whether the confirmed manifest references every object that this leader has stored and may still publish.
+
+    Only then can a scrub tell that an unreferenced object of this epoch is left over, and is not about to be published.
+    """
     is_storing = bool(state.uploads or state.append or state.rewrite or state.is_spilling or state.repairing)
     is_confirmed = state.confirmed is not None and state.confirmed.name.sequence == state.sequence
     return is_confirmed and not is_storing and not state.is_dirty

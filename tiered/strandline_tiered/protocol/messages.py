@@ -1,10 +1,26 @@
-"""The effects that the tiering protocol requests, and the events that it receives.
+"""The messages between the tiering protocol and the code that runs it.
 
-The archiver executes effects in order, unless an effect states otherwise, and reports one event for each. On success the
-event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `RangeUploaded`, `PageStored`, `Repaired`
-or `Deleted`. Otherwise it is `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still
-do so. The archiver delays `Failed` with a jittered backoff, and the protocol then repeats the effect if it is still needed.
-`Release`, `ResetLocalLog` and `Report` produce no event.
+The protocol (`machine`) is a state machine without I/O. It requests work by returning *effects*, and learns what has
+happened by receiving *events*. The *archiver* is the part of the broker that runs the protocol for one partition. It
+executes the effects in order, unless an effect states otherwise, and reports one event for each:
+
+    effect                                   event on success
+    PutClaim, PutManifest                    Stored
+    ListManifests, CheckSuccessor, ListAll   Listed
+    ReadManifest                             ManifestRead
+    ReadPage                                 PageRead
+    PutPage                                  PageStored
+    Upload                                   SegmentUploaded
+    UploadRange                              RangeUploaded
+    Repair                                   Repaired
+    Delete                                   Deleted
+    Release, ResetLocalLog, Report           (no event)
+
+An effect that does not succeed leads to `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken
+effect or may still do so. The archiver delays `Failed` with a jittered backoff, so the protocol can repeat the effect
+at once. The remaining events, such as `LogChanged` and `ScrubDue`, respond to no effect.
+
+`machine` defines the terms claim, draft, confirm and scrub, and `formats.manifest` the terms entry, page and part.
 """
 
 from __future__ import annotations
@@ -26,18 +42,22 @@ class SealedSegment:
 
 
 class Compaction(NamedTuple):
-    """What the cleaner has removed from the local log (design 6.2).
+    """What the log cleaner has removed from the local log (design 6.2).
 
-    Records may be missing because of later records or markers below `superseded_below`. Tombstones and markers may be
-    missing below `removed_below`. `removals` changes whenever the log loses a tombstone or marker.
+    The protocol needs this to decide whether a newly uploaded range fits the older ranges in the bucket. A *tombstone*
+    is a record that deletes its key, and a *marker* ends a transaction.
     """
 
     superseded_below: int
+    """Every record or marker that caused the cleaner to remove an earlier record lies below this offset."""
     removed_below: int
+    """Tombstones and markers may be missing below this offset, but not at or above it."""
     removals: int
+    """Changes whenever the log loses a tombstone or marker, so equal values prove that it lost none in between."""
 
 
 UNCOMPACTED = Compaction(0, 0, 0)
+"""The state of a log from which the cleaner has removed nothing."""
 
 
 # Effects.
@@ -52,7 +72,7 @@ class PutClaim:
 
 @dataclass(frozen=True, slots=True)
 class ListManifests:
-    """List `keys.MANIFESTS` from its beginning."""
+    """List all manifests and claims of the partition, so that a new leader can choose the manifest to load."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +85,8 @@ class ReadManifest:
 @dataclass(frozen=True, slots=True)
 class ResetLocalLog:
     """Discard the local log and restart it empty at `start_offset` with these epochs, before the next step.
+
+    A leader does this after an unclean election, if its log is shorter than the manifest or diverges from it.
 
     The producer snapshot comes from the object of `last`, or of its last entry if `last` is a page. Any records between
     that object's end and `start_offset` were deleted. A compacted log is downloaded from `log_start` instead.
@@ -86,9 +108,10 @@ class Upload:
 
 @dataclass(frozen=True, slots=True)
 class UploadRange:
-    """Upload the local log from `start_offset` to the end of the segment that contains it, under a new name.
+    """Upload a compacted log from `start_offset` to the end of the segment that contains it, under a new name.
 
-    The cleaner may merge segments at any time, so the archiver selects the segment when the upload begins.
+    The cleaner may merge segments at any time, so the archiver selects the segment when the upload begins. `is_rewrite`
+    tells the protocol whether the result belongs to its rewrite or to its append (see `replacement`).
     """
 
     start_offset: int
@@ -227,7 +250,10 @@ class RepairDue:
 
 @dataclass(frozen=True, slots=True)
 class Repaired:
-    """`parts` are in the bucket and cover the records of the effect's part. They do not need the `obsolete` objects."""
+    """A repair has stored `parts`, which hold the records of the damaged part.
+
+    `obsolete` names the old objects that the new parts no longer reference, and that can therefore be deleted later.
+    """
 
     effect: Repair
     parts: tuple[Part, ...]
@@ -269,7 +295,11 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class ManifestRead:
-    """A manifest was read. `records_differ` means that a batch of its objects differs from the local one."""
+    """A manifest was read.
+
+    `records_differ` is true if the archiver has found that the manifest has other records than the local log, although
+    their leader epochs may agree. Two copies of a cluster can use the same epoch for different records.
+    """
 
     name: ManifestName
     manifest: Manifest

@@ -1,11 +1,15 @@
-"""Loads and collects versioned objects, namely cluster records, topic manifests and offset snapshots (design 7.1).
+"""Loads the newest version of a piece of metadata from the bucket, and deletes its older versions (design 7.1).
+
+Brokers and restores use this for cluster records, topic manifests and offsets snapshots. To *collect* is to delete the
+versions that a new one has replaced.
 
 Each object is self-contained, and the one with the greatest (epoch, sequence) is authoritative. After a successful write
 the writer may delete older objects, because an older object can never become the newest again.
 
-This module also sweeps the objects of purged topics (design 7.3, ADR 12). A sweep first writes the final tombstone. It
-may be interrupted at any point, and the next sweep resumes the work. Sweeps repeat, because a delayed request from a
-former broker may land at any time.
+This module also removes the objects of *purged* topics, whose deletion can no longer be undone (design 7.3, ADR 12). A
+*sweep* first writes the *final tombstone*, a topic manifest that marks the topic as deleted and outranks all others. It
+then deletes the topic's other objects. A sweep may be interrupted at any point, and the next sweep resumes the work.
+Sweeps repeat, because a delayed write from a former broker may reach the bucket at any time.
 
     id purged ──▶ final tombstone stored ──▶ everything else of the topic deleted ─┐
                             ▲                                                      │
@@ -56,14 +60,19 @@ RETAINED_VERSIONS = 2
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
 _MAX_ATTEMPTS = 5
+"""How many listings `load_newest` tries if the newest object disappears before it can be read."""
 NameT = TypeVar("NameT", OffsetsName, PointName, RecordName, TopicManifestName)
 
 Outranked: TypeAlias = Callable[[int], None] | None
-"""Called with the epoch of an object that sorts after the stored one, which a restore therefore ignores."""
+"""An optional callback that tells a writer that the bucket has a higher version than the one that it has just stored.
+
+The argument is the epoch of that version. A restore reads only the highest version, so it would ignore the new one.
+"""
 
 KEYS_LISTED_PER_TOPIC = 1000
 """Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""
 _AFTER_SLASH = chr(ord("/") + 1)
+"""The character that sorts directly after "/". A listing uses it to skip everything in a directory."""
 
 
 def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
@@ -73,7 +82,7 @@ def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
     return older[: max(len(older) - retained_count, 0)]
 
 
-def _report_higher(names: Iterable[NameT | None], stored: NameT, outranked: Outranked) -> None:
+def _report_if_outranked(names: Iterable[NameT | None], stored: NameT, outranked: Outranked) -> None:
     """Call `outranked` with the epoch of the highest name, if it is above `stored`. A final tombstone is ignored."""
     highest = max((name for name in names if name is not None and name != FINAL), default=stored)
     if highest > stored and outranked is not None:
@@ -107,7 +116,11 @@ async def load_newest(
 
 
 async def problem_of(store: ObjectStore, key: str) -> str:
-    """Return a clause that says how a small object is unusable, or an empty string. Raises Rejected, Unavailable."""
+    """Download a small object and verify its envelope, so that its writer can replace the object if necessary.
+
+    Return a clause such as "<key> is missing from the bucket", or an empty string if the object is intact. Raises
+    Rejected, Unavailable.
+    """
     try:
         check_envelope(await store.get(key))
     except NoSuchObject:
@@ -159,16 +172,21 @@ async def collect_offsets(
     epoch_end: Callable[[int], int] | None = None,
     outranked: Outranked = None,
 ) -> list[OffsetsName]:
-    """Delete the snapshots that `stored` supersedes, except those that have commits which the log has lost.
+    """Delete the snapshots that `stored` supersedes, except those with commits that the log has lost.
 
-    `epoch_end` returns the offset at which an earlier leader epoch ends in the log. The last snapshot of an epoch is kept
-    if it ends after that offset. Returns the snapshots that are kept for this reason. Raises Rejected, Unavailable.
+    After an election that loses records, the last snapshot of an earlier epoch may be the only copy of some commits.
+    Suppose that this snapshot was taken at offset 120, but its epoch ends at offset 100 in the current log. The commits
+    from 100 to 120 are then lost, so the snapshot is kept.
+
+    `epoch_end` returns the offset at which a leader epoch ends in the log. If it is None, this check is skipped.
+    Returns the snapshots that the check has kept. Raises Rejected, Unavailable.
     """
     parsed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
     names = sorted(name for name in parsed if isinstance(name, OffsetsName))
-    _report_higher(names, stored, outranked)
+    _report_if_outranked(names, stored, outranked)
     kept = []
     if epoch_end is not None:
+        # `names` is sorted, so the last snapshot of each epoch overwrites the earlier ones.
         last_by_epoch = {name.leader_epoch: name for name in names if name.leader_epoch < stored.leader_epoch}
         for epoch, name in last_by_epoch.items():
             with contextlib.suppress(NoSuchObject):  # Another leader has collected it.
@@ -184,7 +202,9 @@ async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> To
 
     Raises FormatError with the key if it is unreadable or belongs to another topic. Also raises Rejected, Unavailable.
     """
-    newest = await load_newest(store, f"{topic.prefix}{TOPIC_MANIFESTS}", lambda key: _name_of(topic, key))
+    newest = await load_newest(
+        store, f"{topic.prefix}{TOPIC_MANIFESTS}", lambda key: _topic_manifest_name(topic, key)
+    )
     if newest is None:
         return None
     name, key, data = newest
@@ -219,8 +239,10 @@ async def collect_topic_manifests(
     store: ObjectStore, topic: TopicKeys, stored: TopicManifestName, outranked: Outranked = None
 ) -> int:
     """Delete the topic manifests that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
-    names = [_name_of(topic, info.key) async for info in store.list(f"{topic.prefix}{TOPIC_MANIFESTS}")]
-    _report_higher(names, stored, outranked)
+    names = [
+        _topic_manifest_name(topic, info.key) async for info in store.list(f"{topic.prefix}{TOPIC_MANIFESTS}")
+    ]
+    _report_if_outranked(names, stored, outranked)
     obsolete = superseded([name for name in names if name is not None], stored)
     await delete_all(store, [topic.key(name) for name in obsolete])
     return len(obsolete)
@@ -250,7 +272,7 @@ async def collect_records(
 ) -> None:
     """Delete all records below `stored`, since they may hold revoked credentials. Raises Rejected, Unavailable."""
     names = [_record_name(info.key) async for info in store.list(records_prefix(cluster_id))]
-    _report_higher(names, stored, outranked)
+    _report_if_outranked(names, stored, outranked)
     await delete_all(store, [name.key(cluster_id) for name in names if name is not None and name < stored])
 
 
@@ -260,7 +282,7 @@ def _record_name(key: str) -> RecordName | None:
 
 
 class TopicObjects(NamedTuple):
-    """The first keys of a topic, in order. `is_whole` is true if the topic has no others."""
+    """The first `KEYS_LISTED_PER_TOPIC` keys of a topic, in order. `is_whole` is true if the topic has no others."""
 
     topic: TopicKeys
     keys: tuple[str, ...]
@@ -298,7 +320,8 @@ async def list_topics(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[Top
             yield TopicObjects(topic, tuple(keys), is_whole=after is None)
 
 
-def _name_of(topic: TopicKeys, key: str) -> TopicManifestName | None:
+def _topic_manifest_name(topic: TopicKeys, key: str) -> TopicManifestName | None:
+    """Return the name in `key` if it is the key of a topic manifest of `topic`, and None otherwise."""
     parsed = parse_key(key)
     if parsed is None or parsed.topic != topic or not isinstance(parsed.name, TopicManifestName):
         return None

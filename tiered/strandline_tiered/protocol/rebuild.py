@@ -1,8 +1,14 @@
-"""Rebuilds a damaged or missing manifest or page from the footers of the segment objects (design 7.9).
+"""Rebuilds a damaged or missing manifest or page from the segment objects (design 7.9).
 
-Every segment object holds committed records, and its footer describes it completely. The only objects that must not be
-used are those whose records an unclean election has replaced, and the leader's epoch history identifies them. The
-objects of a compacted log cannot be combined freely (see `replacement`), so the callers exclude such logs.
+The records are still in the bucket when only their list is lost. Every segment object holds committed records, and its
+footer has everything that a manifest entry needs. A leader can therefore list the objects and chain them together by
+offset. Two kinds of object complicate this:
+
+- Retries, repairs and leader changes leave objects that overlap, so the rebuild must choose among them.
+- An unclean election may have replaced the records of an object. The leader's epoch history identifies such objects,
+  and they are never used.
+
+The objects of a compacted log cannot be combined freely (see `replacement`), so the callers exclude such logs.
 """
 
 from __future__ import annotations
@@ -31,13 +37,20 @@ from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, put_verified
 
 _EARLIER_OBJECTS = 8
-"""How many of the objects that begin at or below the first offset may contain it. Retries leave a few duplicates."""
+"""How many of the objects that begin at or below the first wanted offset are examined.
+
+Normally the last of them contains that offset, but retries leave a few duplicates.
+"""
 
 
 async def find_entries(
     store: ObjectStore, keys: PartitionKeys, records: range, epochs: History, excluded: Collection[Name] = ()
 ) -> tuple[Entry, ...]:
-    """Return contiguous entries from the start of `records` on, as far as the objects reach. Raises ObjectStoreError."""
+    """Return contiguous entries for the offsets in `records`, from the segment objects in the bucket.
+
+    The result ends early, or is empty, if no usable object contains the next offset. `epochs` is the leader's epoch
+    history. The objects in `excluded` are ignored. Raises ObjectStoreError.
+    """
     sizes: dict[SegmentName, int] = {}
     async for info in store.list(keys.prefix):
         listed_name = keys.parse(info.key)
@@ -46,16 +59,17 @@ async def find_entries(
     names = sorted(sizes)
     earlier_count = sum(name.base_offset <= records.start for name in names)
     # The objects whose footers are not read yet, by base offset.
-    waiting = deque(names[max(earlier_count - _EARLIER_OBJECTS, 0) :])
+    unexamined = deque(names[max(earlier_count - _EARLIER_OBJECTS, 0) :])
     entries: list[Entry] = []
     # `cursor` is the first offset that `entries` lacks, and `candidates` are the usable objects that contain it.
     candidates: list[Entry] = []
     cursor = records.start
     while cursor < records.stop:
-        while waiting and waiting[0].base_offset <= cursor:
-            name = waiting.popleft()
-            entry = await _describe(store, keys, name, sizes[name])
-            # An uploader cannot have had records of a later epoch than its own, so such an object has diverged.
+        while unexamined and unexamined[0].base_offset <= cursor:
+            name = unexamined.popleft()
+            entry = await _entry_from_footer(store, keys, name, sizes[name])
+            # If the leader's history assigns the object's last offset to a later epoch than the uploader's, an unclean
+            # election has replaced the object's records.
             if entry is not None and epoch_at(epochs, entry.end_offset - 1) <= name.leader_epoch:
                 candidates.append(entry)
         candidates = [entry for entry in candidates if cursor < entry.end_offset <= records.stop]
@@ -63,20 +77,26 @@ async def find_entries(
             break
         # A later leader uploads only what the manifest lacks, so an earlier leader's object is the unreferenced one.
         candidates.sort(key=lambda entry: (entry.name.leader_epoch, entry.end_offset), reverse=True)
-        next_base = waiting[0].base_offset if waiting else records.stop
-        best = await _choose(store, keys, candidates, next_base)
+        next_base = unexamined[0].base_offset if unexamined else records.stop
+        best = await _choose_entry(store, keys, candidates, next_base)
         if entries and entries[-1].name == best.name:
-            # The previous round shortened this object, but no other object replaces its end. Extend its entry.
+            # The previous iteration shortened this object, but no other object replaces its end. Extend its entry.
             cursor = entries.pop().start_offset
         entries.append(best.clipped(cursor))
         cursor = best.end_offset
     return tuple(entries)
 
 
-async def _choose(store: ObjectStore, keys: PartitionKeys, ranked: Sequence[Entry], next_base: int) -> Entry:
-    """Return the first intact entry, or else the first one up to `next_base`, where another object begins.
+async def _choose_entry(
+    store: ObjectStore, keys: PartitionKeys, ranked: Sequence[Entry], next_base: int
+) -> Entry:
+    """Choose the entry with which the chain continues. `ranked` has the candidates, with the preferred one first.
 
-    Objects are read only if they overlap, because one may replace a damaged one, and the scrub deletes the unused one.
+    `next_base` is the offset at which the next object begins. A single candidate that does not overlap that object is
+    accepted without being read. Where objects overlap, one may be the repair of another, and a scrub will delete the
+    unused one. The candidates are then read in full, and the first intact one is returned.
+
+    If all are damaged, the preferred one is shortened to `next_base`, so that the next object supplies the rest.
     """
     if len(ranked) == 1 and ranked[0].end_offset <= next_base:
         return ranked[0]
@@ -87,7 +107,9 @@ async def _choose(store: ObjectStore, keys: PartitionKeys, ranked: Sequence[Entr
     return replace(ranked[0], end_offset=min(ranked[0].end_offset, next_base))
 
 
-async def _describe(store: ObjectStore, keys: PartitionKeys, name: SegmentName, size: int) -> Entry | None:
+async def _entry_from_footer(
+    store: ObjectStore, keys: PartitionKeys, name: SegmentName, size: int
+) -> Entry | None:
     """Return the entry of a whole object, or None if the object is damaged or gone."""
     try:
         footer = parse_footer(await store.get(keys.key(name), max(size - FOOTER_BYTES, 0), size), size)
@@ -127,7 +149,11 @@ async def rebuild_manifest(
     leader_epoch: int,
     new_id: Callable[[], UUID],
 ) -> Manifest:
-    """Return an unwritten manifest of the objects from the start of `records` on. Raises ObjectStoreError."""
+    """Return a new manifest for the offsets in `records`, as far as `find_entries` finds objects for them.
+
+    If the manifest is large, its pages are stored in the bucket, under `leader_epoch` and ids from `new_id`. The
+    manifest itself is not stored. Raises ObjectStoreError.
+    """
     manifest = empty_manifest(keys.topic_id, keys.partition, records.start)
     entries = await find_entries(store, keys, records, epochs)
     if not entries:

@@ -1,14 +1,21 @@
-"""Replacing a suffix of a manifest with the leader's compacted log (design 7.5). This module does no I/O.
+"""Keeps the bucket's copy of a compacted log consistent while the cleaner changes the log (design 7.5).
 
-The cleaner removes a record because of a later one, so ranges that were cleaned at different times cannot be combined
-freely. A *replacement* therefore collects objects from its start offset on, one at a time, and enters the manifest as a
-whole. It replaces every part from its start offset to the manifest's end:
+Ranges of a compacted log that were uploaded at different times cannot be combined freely. Suppose that the bucket has a
+value for a key, and that the cleaner removes the later tombstone of that key before it is uploaded. A copy of the old
+range and the new range would bring the deleted value back. Likewise, a range from which the cleaner has removed an old
+value is only correct together with the range that has the new value.
+
+The leader therefore uploads a *replacement*, which collects objects from its start offset on, one at a time. Once it is
+complete, it replaces every part from its start offset to the manifest's end in one step:
 
     manifest      |-- uploaded earlier, kept --|-- replaced --|
     replacement                                |-- the leader's log -------|
 
-An *append* is a replacement that starts at the manifest's end. A *rewrite* starts below it. Each object records the
-leader's `Compaction` at the moment when it was read, so the cleaner never waits for an upload.
+An *append* is a replacement that starts at the manifest's end and adds new records. A *rewrite* starts below the end,
+and also drops the records that the cleaner has removed. Each upload reports the leader's `Compaction` at the moment
+when the log was read. A conflict is thus detected afterwards, and the cleaner never waits for an upload.
+
+This module does no I/O. `machine` starts the replacements and applies them.
 """
 
 from __future__ import annotations
@@ -28,17 +35,17 @@ _MAX_CANDIDATES = 16
 
 @dataclass(frozen=True, slots=True)
 class Replacement:
-    """The objects that are to replace the manifest's parts from `start_offset` on.
-
-    `is_whole` means that the replacement starts at the beginning of the local log. `compaction` belongs to the last of
-    `entries`.
-    """
+    """The objects that are to replace the manifest's parts from `start_offset` on."""
 
     start_offset: int
     is_whole: bool
+    """Whether the replacement starts at the beginning of the local log."""
     entries: tuple[Entry, ...] = ()
+    """The objects that are uploaded so far, in the order of their offsets."""
     compaction: Compaction = UNCOMPACTED
+    """What the cleaner had removed when the last of `entries` was read from the log."""
     is_uploading: bool = False
+    """Whether the upload of the next object is in progress."""
 
     @property
     def end_offset(self) -> int:
@@ -46,7 +53,10 @@ class Replacement:
         return self.entries[-1].end_offset if self.entries else self.start_offset
 
     def extended(self, entry: Entry, compaction: Compaction, rules: Rules) -> Replacement | None:
-        """Return the replacement with one more object, or None if the object may lack a tombstone or marker."""
+        """Return the replacement with one more object, or None if the object may lack a tombstone or marker.
+
+        After None, the caller must abandon the replacement, because its copy could bring deleted records back.
+        """
         # The first object needs no earlier tombstones if no records precede it. A later object lacks none if the cleaner
         # has removed none since the previous object was read.
         has_same_removals = compaction.removals == self.compaction.removals
@@ -56,7 +66,11 @@ class Replacement:
         return replace(self, entries=(*self.entries, entry), compaction=compaction, is_uploading=False)
 
     def is_complete(self, manifest: Manifest, rules: Rules) -> bool:
-        """Whether the replacement reaches the manifest's end, and has every record that caused the removal of another."""
+        """Whether the replacement may enter the manifest.
+
+        It must reach the manifest's end. If the cleaner has removed a record in favor of a later one, the replacement
+        must also include the later record, because the copy would otherwise lose the key.
+        """
         return (
             bool(self.entries)
             and self.end_offset >= manifest.end_offset
@@ -66,6 +80,9 @@ class Replacement:
 
 def rewrite_starts(manifest: Manifest, local_start: int, removed_below: int) -> list[int]:
     """Return the offsets at which a rewrite may start, in ascending order. The first one rewrites the whole local log.
+
+    The others are boundaries between parts at or above `removed_below`. A partial rewrite from a lower offset could
+    lack tombstones that the parts before it need.
 
     Records below `local_start` exist only in the bucket, because the topic was tiered before it became compacted.
     """
@@ -84,6 +101,7 @@ def worthwhile_rewrite(
     `local_bytes` returns the size of the local log from an offset to the manifest's end. A byte is freed only once, so
     all rewrites together upload no more than the appends did.
     """
+    # Always measure the rewrite of the whole log, and an evenly spaced sample of the others.
     step = len(starts) // _MAX_CANDIDATES + 1
     for start in (starts[0], *starts[1::step]):
         bucket_bytes = sum(part.size for part in manifest.parts if part.start_offset >= start)

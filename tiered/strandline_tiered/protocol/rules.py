@@ -1,7 +1,10 @@
 """The safety rules of the tiering protocol (design 7.3, 7.5 and 11.7), as pure functions.
 
-They are separate from `machine` so that the model checker in `tests/model/` can disable each one and show that it is
-necessary.
+Most rules guard against one hazard. A deposed leader may not know yet that it is deposed, and its requests may reach
+the bucket at any later time. The last three rules keep the copy of a compacted log consistent (see `replacement`).
+
+`machine` explains the protocol and its terms, and calls the rules through a `Rules` object. The model checker in
+`tests/model/` replaces one rule at a time with a faulty one, to show that each rule is necessary.
 """
 
 from __future__ import annotations
@@ -13,17 +16,28 @@ from strandline_tiered.formats.keys import ClaimName, ManifestName, Name
 
 
 def is_loadable(name: ManifestName, leader_epoch: int, may_write: bool) -> bool:
-    """Whether a leader may start from this manifest: one of a lower epoch, or of its own epoch if it is read-only."""
+    """Whether a leader may start from this manifest.
+
+    A new leader loads a manifest of a lower epoch. A leader that has resumed its epoch after a restart may not write,
+    and may also load the manifests that it wrote before the restart.
+    """
     return name.leader_epoch < leader_epoch or (not may_write and name.leader_epoch == leader_epoch)
 
 
 def next_sequence(sequence: int, stored: int) -> int:
-    """Return a sequence above every attempted one, because an attempt with an unknown outcome may still land."""
+    """Return the sequence of the leader's next manifest.
+
+    `sequence` is the highest one that the leader has tried, and `stored` is the highest one known to be stored. A
+    failed write may still reach the bucket later, so its sequence is never used again.
+    """
     return max(sequence, stored) + 1
 
 
 def is_own(name: ManifestName, leader_epoch: int) -> bool:
-    """Whether a manifest is of this epoch. Only such a manifest outranks zombie writes and may authorize deletions."""
+    """Whether the leader of this epoch has written the manifest. Sequence 0 names a manifest that was never written.
+
+    Only such a manifest may authorize deletions, because it outranks every delayed write of an earlier leader.
+    """
     return name.leader_epoch == leader_epoch and name.sequence > 0
 
 
@@ -35,7 +49,11 @@ def shows_successor(names: Iterable[Name], leader_epoch: int) -> bool:
 
 
 def unreferenced_from(sequence: int) -> int:
-    """Return the first sequence whose manifest reflects a removal made when `sequence` was the last one used."""
+    """Return the sequence of the first manifest that lacks an object which the leader drops now.
+
+    `sequence` is the last one used. That manifest is already written or being written, so only the next one has the
+    change.
+    """
     return sequence + 1
 
 
@@ -55,17 +73,27 @@ def must_reset_log(agreed_end: int, manifest_end: int) -> bool:
 
 
 def is_epoch_used(names: Iterable[Name], leader_epoch: int) -> bool:
-    """Whether a new leader finds a manifest of its own epoch, which a rolled-back store has then issued twice."""
+    """Whether a new leader finds a manifest of its own epoch in the listing.
+
+    The epoch has then been issued twice, because the cluster's state was rolled back, and the leader must not write.
+    """
     return any(isinstance(name, ManifestName) and name.leader_epoch == leader_epoch for name in names)
 
 
 def is_prefix(agreed_end: int, log_end: int) -> bool:
-    """Whether a log may be reset without an unclean election, because the manifest has all of its records."""
+    """Whether the manifest has every record of the log, so that a reset of the log would lose nothing.
+
+    `agreed_end` is the offset up to which the log and the manifest have the same records.
+    """
     return agreed_end >= log_end
 
 
 def may_replace_manifest(is_whole_compacted_log: bool, *, is_intact: bool) -> bool:
-    """Whether a leader may upload its log in place of a manifest that it cannot continue. An intact one may be newer."""
+    """Whether a leader may ignore a manifest that it cannot continue, and upload its log from the beginning.
+
+    The log must be complete on disk, as a compacted log normally is. The manifest must be damaged, because an intact
+    manifest that contradicts the log may be newer than the log.
+    """
     return is_whole_compacted_log and not is_intact
 
 
@@ -75,9 +103,12 @@ def may_append(recovering: bool, confirmed: bool) -> bool:
 
 
 def has_needed_tombstones(start_offset: int, removed_below: int, same_version: bool) -> bool:
-    """Whether a compacted range has every tombstone and marker that the records before it in the bucket need.
+    """Whether a compacted range that begins at `start_offset` may follow the ranges that are uploaded before it.
 
-    `same_version` means that no records precede it, or that the leader has removed none since it read the previous range.
+    If the range lacks a tombstone or transaction marker for an earlier record, that record could become visible again.
+    None is missing if the range begins at or above `removed_below`. The caller passes `same_version` if the range is
+    safe for another reason: no records precede it, or the cleaner has removed no tombstone or marker since the leader
+    read the previous range.
     """
     return same_version or removed_below <= start_offset
 

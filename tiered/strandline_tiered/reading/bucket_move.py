@@ -1,4 +1,9 @@
-"""Checks that a new location holds a cluster's bucket, before the cluster uses it (see `bucket_location`). Only reads."""
+"""Checks that a new bucket location has a cluster's data, before the cluster starts to use it.
+
+An administrator may copy the bucket and configure the new location (see `bucket_location`). If the name is mistyped or
+the copy is incomplete, the cluster would lose the records that exist only in the bucket. A starting broker therefore
+calls `move_problem`, which compares the listings of the two locations. This module only reads.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +46,11 @@ class _KeyGroup(NamedTuple):
 async def move_problem(
     old: BucketLocation | None, new: BucketLocation, cluster_id: UUID, **access: Any
 ) -> str:
-    """Return why `new` does not hold the cluster's bucket; an empty string if it does.
+    """Return why the cluster must not use the location `new`, or an empty string if it may.
 
-    `new` must have objects of the cluster, including every object that `old` still has. `old` is None if it is unknown.
-    `access` holds further arguments of `open_bucket`.
+    `new` must have objects of the cluster, including every object that `old` still has. The comparison is skipped if
+    `old` is None, which means unknown, or if `old` is empty or cannot be read. `access` holds further arguments of
+    `open_bucket`.
     """
     async with contextlib.AsyncExitStack() as stack:
 
@@ -62,7 +68,7 @@ async def move_problem(
             if old is None:
                 return ""
             source = open_store(old)
-            if not await _is_readable(source, cluster_id):
+            if not await _can_compare_with(source, cluster_id):
                 return ""
             missing = await first_missing_key(source, target, cluster_id)
         except (ObjectStoreError, ValueError) as error:
@@ -76,7 +82,8 @@ async def _has_objects(store: ObjectStore, cluster_id: UUID) -> bool:
     return False
 
 
-async def _is_readable(store: ObjectStore, cluster_id: UUID) -> bool:
+async def _can_compare_with(store: ObjectStore, cluster_id: UUID) -> bool:
+    """Whether the former bucket can be listed and still has objects of the cluster. An error is only logged."""
     try:
         return await _has_objects(store, cluster_id)
     except ObjectStoreError as error:
@@ -90,12 +97,12 @@ async def first_missing_key(source: ObjectStore, target: ObjectStore, cluster_id
     Other brokers may already write to `target`, or to both if they are the same bucket. A key is therefore ignored if
     `target` has a newer manifest or the topic's final tombstone, or if the key has since been deleted from `source`.
     """
-    async for group in _groups(source, cluster_id):
+    async for group in _list_key_groups(source, cluster_id):
         present = {info.key async for info in target.list(group.prefix)}
         missing = [key for key in group.keys if key not in present]
         if not missing:
             continue
-        if _newest(present) > _newest(group.keys):
+        if _newest_version(present) > _newest_version(group.keys):
             continue  # A leader has written to the target since, and may have deleted the missing objects.
         if await _exists(target, group.topic.key(FINAL)):
             continue  # The topic was purged in the target.
@@ -105,7 +112,7 @@ async def first_missing_key(source: ObjectStore, target: ObjectStore, cluster_id
     return None
 
 
-async def _groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[_KeyGroup]:
+async def _list_key_groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[_KeyGroup]:
     """Yield the cluster's keys in groups. A listing is sorted, so the keys of a group are adjacent."""
     group: _KeyGroup | None = None
     async for info in store.list(cluster_prefix(cluster_id)):
@@ -125,7 +132,7 @@ async def _groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[_KeyGro
         yield group
 
 
-def _newest(keys: Iterable[str]) -> tuple[int, int]:
+def _newest_version(keys: Iterable[str]) -> tuple[int, int]:
     """Return the greatest (epoch, sequence) of the manifests and offset snapshots among these keys, or (-1, -1)."""
     newest = (-1, -1)
     for key in keys:

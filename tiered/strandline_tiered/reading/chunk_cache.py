@@ -1,8 +1,13 @@
-"""An in-memory cache for chunks of bucket objects. `disk_cache` can keep the chunks that it evicts.
+"""An in-memory cache for *chunks*, which are the byte ranges that `remote_reader` fetches from the bucket.
 
-`ChunkCache` is an LRU cache without I/O or a clock. It never exceeds its limit, because chunks in flight count too. A
-fetch first reserves space, and then either fills or releases the reservation. An entry that its reader has finished is
-*retired*. Retired entries are evicted first, so a fast reader does not displace what slower ones still need. They keep a
+`ChunkCache` is an LRU cache without I/O or a clock, with two additions.
+
+First, downloads in progress count toward the limit, so that many concurrent readers cannot exceed it. A fetch calls
+`reserve` before it starts, and then either `fill` with the data or `release` after a failure. `reserve` returns the
+entries that it has evicted, so the caller can pass them to `disk_cache`.
+
+Second, a reader *retires* a chunk that it has read to the end. Plain LRU would keep that chunk, because it was just
+used, and would evict a chunk that a slower reader still needs. Retired entries are therefore evicted first. They keep a
 small part of the cache, for readers that follow each other closely.
 """
 
@@ -15,26 +20,25 @@ from typing import Generic, NamedTuple, TypeVar
 V = TypeVar("V")
 
 _RETIRED_SHARE = 6
-"""Retired entries are evicted first while they fill more than one part in this many of the cache."""
+"""Retired entries are evicted before all others as long as they occupy more than the cache's limit divided by this."""
 
 
 class ChunkName(NamedTuple):
-    """Identifies the chunk of an object that begins at `start`."""
+    """Identifies a chunk by the key of its object and the position of its first byte."""
 
     key: str
     start: int
 
 
 class Evicted(NamedTuple, Generic[V]):
-    """An evicted entry.
-
-    `sequential`: it was fetched for a sequential reader. `unused`: it was read ahead and never requested.
-    """
+    """An entry that was evicted to make room, with the flags that tell the caller whether to keep it on disk."""
 
     name: ChunkName
     value: V
     sequential: bool
+    """Whether the chunk was fetched for a consumer that reads the log in order, and not for a single lookup."""
     unused: bool
+    """Whether the chunk was read ahead, and no `ChunkCache.get` has requested it since."""
 
 
 class _Entry(Generic[V]):
@@ -81,21 +85,24 @@ class ChunkCache(Generic[V]):
         entry = self._entries.get(name)
         return 0 if entry is None else entry.size
 
-    def keep(self, name: ChunkName) -> None:
-        """Mark an entry, if there is one, as needed soon. It does not count as requested."""
+    def mark_needed(self, name: ChunkName) -> None:
+        """Protect an entry that a reader will need soon, by making it the most recently used and no longer retired.
+
+        Unlike `get`, this does not clear the entry's `unused` flag. Nothing happens if the entry is not cached.
+        """
         if name in self._entries:
             self._entries.move_to_end(name)
             self._end_retirement(name)
 
     def retire(self, name: ChunkName) -> None:
-        """Mark an entry, if there is one, as finished."""
+        """Note that a reader has finished with an entry, so that it is evicted early. It stays readable until then."""
         if name in self._entries:
             self._end_retirement(name)
             self._retired[name] = None
             self._retired_bytes += self._entries[name].size
 
     def can_reserve(self, size: int) -> bool:
-        """Whether the other reservations leave room for `size` bytes."""
+        """Whether `size` bytes can be reserved. Entries can be evicted to make room, but other reservations cannot."""
         return self._reserved_bytes + size <= self.limit_bytes
 
     def reserve(self, size: int) -> list[Evicted[V]]:

@@ -44,7 +44,13 @@ class InThread(Protocol):
 
 
 class DiskCache:
-    """Caches at most `limit_bytes` in `directory`. `failures` counts disk errors, and `damaged` counts corrupt files."""
+    """Caches at most `limit_bytes` of chunks in `directory`. Call `open` before the first use.
+
+    The index of the cached chunks is in memory and changes at once. The files are written and removed by background
+    tasks, so a chunk can be in the index before its file exists. A read of such a chunk is simply a miss.
+
+    `failures` counts disk errors, and `damaged` counts corrupt files.
+    """
 
     def __init__(
         self, directory: str | Path, limit_bytes: int, *, in_thread: InThread = asyncio.to_thread
@@ -56,7 +62,7 @@ class DiskCache:
         self._sizes: OrderedDict[ChunkName, int] = OrderedDict()
         self._tasks: set[asyncio.Task[None]] = set()
         # The number of chunks that wait to be written, or are being written.
-        self._writing = 0
+        self._pending_writes = 0
         # Serializes file operations, so that they happen in the same order as the changes to the index.
         self._file_lock = asyncio.Lock()
         self.used_bytes = 0
@@ -74,19 +80,23 @@ class DiskCache:
         return name in self._sizes
 
     def offer(self, name: ChunkName, data: bytes) -> None:
-        """Write a chunk in the background, unless it is already cached, it is too large, or the write queue is full."""
-        if name in self._sizes or self._writing >= MAX_PENDING:
+        """Cache a chunk if that is possible without waiting, and evict the least recently used chunks to make room.
+
+        The file is written in the background. The chunk is ignored if it is already cached, if it is larger than the
+        whole cache, or if `MAX_PENDING` chunks are already waiting to be written.
+        """
+        if name in self._sizes or self._pending_writes >= MAX_PENDING:
             return
         head = _encode_head(name, data)
         size = len(head) + len(data)
         if size > self._limit_bytes:
             return
         while self.used_bytes + size > self._limit_bytes:
-            self._forget(next(iter(self._sizes)))
+            self._evict(next(iter(self._sizes)))
         self._sizes[name] = size
         self.used_bytes += size
-        self._writing += 1
-        self._start(self._write(name, head, data))
+        self._pending_writes += 1
+        self._run_in_background(self._write(name, head, data))
 
     async def load(self, name: ChunkName) -> bytes | None:
         """Return a chunk, or None if it is not cached or is corrupt."""
@@ -99,25 +109,26 @@ class DiskCache:
             return None
         except OSError as error:
             self._count_failure(error)
-            self._forget(name)
+            self._evict(name)
             return None
         data = _decode(name, content)
         if data is None:
             self.damaged += 1
-            self._forget(name)
+            self._evict(name)
         return data
 
     def discard_objects(self, is_obsolete: Callable[[str], bool]) -> None:
         """Drop all chunks of the objects whose keys are obsolete."""
         for name in [name for name in self._sizes if is_obsolete(name.key)]:
-            self._forget(name)
+            self._evict(name)
 
     async def close(self) -> None:
         """Wait for pending file operations."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a file operation in the background, and keep its task so that `close` can wait for it."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -128,9 +139,9 @@ class DiskCache:
                 await self._in_thread(self._write_file, self._path(name), head, data)
         except OSError as error:
             self._count_failure(error)
-            self._forget(name)
+            self._evict(name)
         finally:
-            self._writing -= 1
+            self._pending_writes -= 1
 
     async def _remove(self, name: ChunkName) -> None:
         try:
@@ -141,6 +152,7 @@ class DiskCache:
 
     @staticmethod
     def _write_file(path: Path, head: bytes, data: bytes) -> None:
+        """Write under a temporary name and then rename the file, so that `load` never sees half of it. Blocks."""
         temporary = path.with_suffix(_TEMPORARY)
         try:
             with temporary.open("wb") as file:
@@ -151,11 +163,12 @@ class DiskCache:
                 temporary.unlink(missing_ok=True)
             raise
 
-    def _forget(self, name: ChunkName) -> None:
+    def _evict(self, name: ChunkName) -> None:
+        """Remove a chunk from the index, if it is there, and delete its file in the background."""
         size = self._sizes.pop(name, None)
         if size is not None:
             self.used_bytes -= size
-            self._start(self._remove(name))
+            self._run_in_background(self._remove(name))
 
     def _count_failure(self, error: OSError) -> None:
         if self.failures == 0:
@@ -167,6 +180,7 @@ class DiskCache:
         self.failures += 1
 
     def _path(self, name: ChunkName) -> Path:
+        """Return the path of a chunk's file, which is named after a hash of the chunk's name."""
         digest = hashlib.sha256(f"{name.start} {name.key}".encode()).hexdigest()
         return self._directory / f"{digest[:40]}{_SUFFIX}"
 
@@ -186,6 +200,7 @@ def _encode_name(name: ChunkName) -> bytes:
 
 
 def _decode(name: ChunkName, content: bytes) -> bytes | None:
+    """Return the data in the `content` of a file, or None if the file is corrupt or belongs to another chunk."""
     if len(content) < _HEAD.size:
         return None
     magic, checksum = _HEAD.unpack_from(content)

@@ -1,11 +1,12 @@
-"""Read-only inspection of a bucket, for `strandline tier`.
+"""Reads a bucket without a running cluster, for the `strandline tier` commands. Nothing here writes or deletes.
 
-`scan` yields topics and partitions in one pass over the listing. `read_overview` loads the newest manifest of each and
-summarizes offsets, sizes and timestamps.
+- `scan` lists the bucket once, and yields the objects grouped by partition and topic.
+- `read_overview` also loads the newest manifests, and summarizes offsets, sizes and timestamps.
+- `report_leftovers` finds *leftovers*, which are objects that the newest manifest does not need.
 
-`report_leftovers` lists the objects that a scrub would collect, using the leaders' own rule, `machine.uncollected`. It
-deletes nothing, because only a leader that has written a manifest and checked for a successor may delete (design 7.3).
-From outside, an orphaned object cannot be distinguished from one that a leader is about to publish.
+Leaders delete leftovers in a periodic *scrub*, and the report applies their rule, `machine.uncollected`. A tool must
+not delete them itself, because it cannot distinguish a leftover from an upload that a leader is about to add to its
+manifest (design 7.3).
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
 
 AT_ONCE = 16
+"""The number of partitions and topics whose manifests are read concurrently."""
 
 
 async def scan(
@@ -53,6 +55,7 @@ async def scan(
     """
     prefix = "" if cluster_id is None else cluster_prefix(cluster_id)
     if cluster_id is not None and topic is not None:
+        # The prefix "orders-" also matches the topic "orders-eu", so the names are compared again below.
         prefix += f"{topic}-"
     grouping = Grouping()
     async for info in store.list(prefix):
@@ -114,27 +117,35 @@ async def read_offsets(store: ObjectStore, keys: PartitionKeys, name: OffsetsNam
 
 @dataclass(frozen=True, slots=True)
 class PartitionOverview:
-    """Summary of one partition, whose offsets [start_offset, end_offset) are readable. Both are -1 without a manifest.
-
-    `size` counts log bytes, `object_bytes` the objects that the manifest references, and `listed_bytes` all `objects`
-    under the prefix. Timestamps are Unix milliseconds, or -1. `problem` explains why the manifest cannot be read.
-    """
+    """A summary of one partition. Without a readable manifest, the fields that come from it keep their defaults."""
 
     partition: int
     objects: int
+    """The number of objects in the listing, whether or not the manifest references them."""
     listed_bytes: int
+    """The total size of those objects."""
     claims: tuple[int, ...]
+    """The leader epochs whose claims are in the bucket."""
     manifest: str = ""
+    """The name of the newest manifest, or empty if there is none."""
     start_offset: int = -1
     end_offset: int = -1
+    """The offsets [start_offset, end_offset) can be read from the bucket."""
     high_watermark: int = -1
+    """The leader's high watermark when it wrote the manifest."""
     entries: int = 0
+    """The number of segments that the manifest lists, including those in pages."""
     size: int = 0
+    """The bytes of record batches in those segments."""
     object_bytes: int = 0
+    """The size of all objects that the manifest references, including their indexes."""
     max_timestamp: int = NO_TIMESTAMP
+    """The largest timestamp of any record, in Unix milliseconds."""
     written_at_ms: int = NO_TIMESTAMP
     offsets: str = ""
+    """The name of the newest snapshot of group offsets, or empty if there is none."""
     problem: str = ""
+    """Why the manifest cannot be read, or empty."""
 
 
 @dataclass(slots=True)
@@ -207,7 +218,10 @@ async def _describe_partition(store: ObjectStore, listing: PartitionListing) -> 
 
 
 class Leftover(NamedTuple):
-    """An object that the newest manifest does not need. `waits_for` is empty unless something delays its deletion."""
+    """An object that the newest manifest does not need.
+
+    If something delays its deletion, `waits_for` describes that to the user. Otherwise it is empty.
+    """
 
     name: Name
     size: int
@@ -258,7 +272,11 @@ async def report_leftovers(
     cluster_id: UUID | None,
     topic: str | None,
 ) -> tuple[int, int]:
-    """Report each object that no manifest needs; return their number and bytes. Raises Rejected, Unavailable."""
+    """Call `report` with a JSON object for each leftover, and return the number of leftovers and their total bytes.
+
+    A partition without a manifest is skipped. If the manifest or one of its pages is unreadable, the leftovers are
+    unknown, so the manifest itself is reported with the problem and is not counted. Raises Rejected, Unavailable.
+    """
     count = total_bytes = 0
 
     async def visit(listing: Listing) -> None:
@@ -267,7 +285,7 @@ async def report_leftovers(
             return
         try:
             manifest = await read_manifest(store, listing.keys, listing.manifest)
-            referenced = await _names_in(store, listing.keys, manifest)
+            referenced = await _read_referenced_names(store, listing.keys, manifest)
         except (FormatError, NoSuchObject) as error:
             problem = f"a readable manifest and its pages: {error}"
             report({"key": listing.keys.key(listing.manifest), "size": 0, "waitsFor": problem})
@@ -282,7 +300,8 @@ async def report_leftovers(
     return count, total_bytes
 
 
-async def _names_in(store: ObjectStore, keys: PartitionKeys, manifest: Manifest) -> set[Name]:
+async def _read_referenced_names(store: ObjectStore, keys: PartitionKeys, manifest: Manifest) -> set[Name]:
+    """Return the names of all pages and segments that a manifest references. This reads every page."""
     names: set[Name] = set()
     for part in manifest.parts:
         names.add(part.name)

@@ -1,4 +1,7 @@
-"""Compares a cluster's objects with its inventories, for restores and `tier verify` (design 7.10). Only reads.
+"""Detects objects that the bucket has lost, for restores and `tier verify` (design 7.10). This module only reads.
+
+A listing alone cannot reveal such a loss. If the newest manifest of a partition disappears, a restore would silently
+use an older one, or find no records.
 
 Each broker regularly stores an *inventory*, which names the newest object of each *series* that it writes. A series is a
 set of objects in which a higher key replaces the lower ones, such as the manifests of one partition. If the bucket has
@@ -32,7 +35,9 @@ from strandline_tiered.formats.topic_manifest import FINAL
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, Unavailable
 
 _LISTINGS = 2
+"""The number of listings that must lack an object before it counts as missing."""
 _MAX_ATTEMPTS = 5
+"""How often the read of a broker's inventory is tried if the broker keeps replacing it."""
 
 
 class MissingObject(NamedTuple):
@@ -84,17 +89,18 @@ class MissingObject(NamedTuple):
 
 
 class InventoryCheck(NamedTuple):
-    """The result of a comparison. It is empty for a cluster without inventories."""
+    """The result of `check_inventories`."""
 
     missing: Sequence[MissingObject] = ()
     unreadable: Sequence[tuple[str, str]] = ()
     """The key and the error of each inventory that could not be used."""
     has_inventory: bool = False
+    """Whether any inventory could be read. If not, nothing was compared, and an empty `missing` proves nothing."""
 
 
 async def check_inventories(store: ObjectStore, cluster_id: UUID, topic: str | None = None) -> InventoryCheck:
     """Find the missing objects of a cluster, or of its topics with one name. Raises Rejected, Unavailable."""
-    inventories, unreadable = await _read_newest(store, cluster_id)
+    inventories, unreadable = await _read_newest_inventories(store, cluster_id)
     expected_keys = highest_keys(key for inventory in inventories for key in inventory.keys).values()
     tombstones = {key for inventory in inventories for key in inventory.tombstones}
     prefix = root_prefix(cluster_id)
@@ -111,7 +117,9 @@ async def check_inventories(store: ObjectStore, cluster_id: UUID, topic: str | N
     return InventoryCheck(missing, list(unreadable.items()), has_inventory=bool(inventories))
 
 
-async def _read_newest(store: ObjectStore, cluster_id: UUID) -> tuple[list[Inventory], dict[str, str]]:
+async def _read_newest_inventories(
+    store: ObjectStore, cluster_id: UUID
+) -> tuple[list[Inventory], dict[str, str]]:
     """Return the newest inventory of each broker, and the errors of the unreadable ones by key."""
     newest = {name.broker_id: name for name in await list_inventories(store, cluster_id)}
     inventories, unreadable = [], {}
@@ -137,7 +145,10 @@ async def _read_newest(store: ObjectStore, cluster_id: UUID) -> tuple[list[Inven
 async def _still_missing(
     store: ObjectStore, prefix: str, suspects: Collection[MissingObject]
 ) -> list[MissingObject]:
-    """List a prefix, and return the suspects that the listing neither has nor explains."""
+    """List `prefix` once, and return the suspects that still appear to be lost.
+
+    A suspect is cleared if the listing has it or a higher object of its series, or if its topic was purged.
+    """
     highest_by_series: dict[str | None, str] = {}
     listed_topics: set[TopicKeys] = set()
     purged: set[TopicKeys] = set()
@@ -151,7 +162,8 @@ async def _still_missing(
             listed_topics.add(parsed.topic)
             if isinstance(parsed.name, TopicManifestName) and parsed.name == FINAL:
                 purged.add(parsed.topic)
-    # A deleted topic of which nothing remains is as good as purged.
+    # If an inventory reports a topic as deleted and the listing has no trace of it, a restore cannot bring it back by
+    # mistake. The topic is therefore treated as purged.
     deleted = {item.topic for item in suspects if item.is_tombstone and item.topic is not None}
     purged |= deleted - listed_topics
     missing = []

@@ -1,7 +1,14 @@
-"""Groups a bucket listing by partition and topic, for the inspection tools.
+"""Groups the flat listing of a bucket by partition and topic, for restores and the inspection tools.
 
-A listing is sorted by key, so the objects of a partition are adjacent, and a topic's manifests follow its partitions.
-`Grouping` can therefore stream the listing and hold only one partition at a time.
+A bucket can have too many objects to hold their keys in memory. But a listing is sorted by key, so the objects of a
+partition are adjacent, and a topic's manifests follow its partitions. `Grouping` therefore holds only one partition at
+a time, and yields it as soon as a key of something else arrives:
+
+    key passed to `add`             result
+    orders-<id>/0/...               nothing yet
+    orders-<id>/1/...               the `PartitionListing` of partition 0
+    orders-<id>/topic/...           the `PartitionListing` of partition 1
+    payments-<id>/0/...             the `TopicListing` of orders
 """
 
 from __future__ import annotations
@@ -24,7 +31,7 @@ from strandline_tiered.formats.keys import (
 
 @dataclass(frozen=True, slots=True)
 class PartitionListing:
-    """The objects of one partition: `sizes` in bytes, by name."""
+    """The objects of one partition. `sizes` maps the name of each object to its size in bytes."""
 
     keys: PartitionKeys
     sizes: Mapping[Name, int]
@@ -81,13 +88,18 @@ class _OpenPartition(NamedTuple):
 
 @dataclass(slots=True)
 class Grouping:
-    """Groups the objects of a sorted listing. `foreign` counts unrecognized keys."""
+    """Groups the objects of a sorted listing. Call `add` for each object, and then `end`.
+
+    Both methods are generators, so they have no effect unless the caller iterates over the result.
+    """
 
     foreign: int = 0
+    """The number of keys that were skipped because they are not recognized as objects of a topic."""
     _partition: _OpenPartition | None = None
     _topic: TopicKeys | None = None
-    _partitions: list[int] = field(default_factory=list)
-    _names: list[TopicManifestName] = field(default_factory=list)
+    """The topic of the last recognized key. The next two fields collect its partition numbers and topic manifests."""
+    _partition_numbers: list[int] = field(default_factory=list)
+    _topic_manifests: list[TopicManifestName] = field(default_factory=list)
 
     def add(self, key: str, size: int) -> Iterator[Listing]:
         """Add the next object, and yield any listings that it completes."""
@@ -100,7 +112,7 @@ class Grouping:
             self._topic = parsed.topic
         if isinstance(parsed.name, TopicManifestName):
             yield from self._end_partition()
-            self._names.append(parsed.name)
+            self._topic_manifests.append(parsed.name)
             return
         assert parsed.partition is not None, "only topic manifests belong to no partition"
         if self._partition is None or self._partition.keys.partition != parsed.partition:
@@ -109,14 +121,14 @@ class Grouping:
         self._partition.sizes[parsed.name] = size
 
     def end(self) -> Iterator[Listing]:
-        """Yield the remaining listings."""
+        """Yield the partition and the topic that are still being collected, and start afresh."""
         yield from self._end_partition()
         if self._topic is not None:
-            yield TopicListing(self._topic, tuple(self._partitions), tuple(self._names))
-        self._topic, self._partitions, self._names = None, [], []
+            yield TopicListing(self._topic, tuple(self._partition_numbers), tuple(self._topic_manifests))
+        self._topic, self._partition_numbers, self._topic_manifests = None, [], []
 
     def _end_partition(self) -> Iterator[Listing]:
         if self._partition is not None:
-            self._partitions.append(self._partition.keys.partition)
+            self._partition_numbers.append(self._partition.keys.partition)
             yield PartitionListing(*self._partition)
             self._partition = None

@@ -1,6 +1,7 @@
-"""Describes records whose objects are missing or damaged, and of which no replica has a copy (design 7.9).
+"""Describes lost records, so that the broker can report them to administrators and readers (design 7.9).
 
-A loss triggers no automatic action, because a missing object never implies a deletion (design invariant 5). Readers get
+Records are *lost* if their segment object is missing from the bucket or damaged, and no replica has a copy from which
+to repair it. The broker never deletes such records on its own, because the object may still be recovered. Readers get
 an error, and an administrator can either restore the objects or delete the records.
 """
 
@@ -11,16 +12,16 @@ from typing import NamedTuple
 
 
 class Loss(NamedTuple):
-    """The lost records [start_offset, end_offset). They were in `objects` objects, the first of which is `key`.
-
-    `problem` says how the object is damaged. It is empty if the objects are missing.
-    """
+    """The lost records [start_offset, end_offset)."""
 
     start_offset: int
     end_offset: int
     key: str
+    """The key of the first affected object."""
     objects: int
+    """The number of affected objects. `merged` adds up these numbers."""
     problem: str = ""
+    """How the object is damaged. It is empty if the objects are missing altogether."""
 
     @property
     def cause(self) -> str:
@@ -33,7 +34,10 @@ class Loss(NamedTuple):
 
 
 def merged(losses: Iterable[Loss]) -> tuple[Loss, ...]:
-    """Return sorted losses with the adjacent ranges of missing objects merged."""
+    """Combine adjacent losses of missing objects, so that a long gap is reported once. `losses` must be sorted.
+
+    Each damaged object remains a separate loss, because it has its own description.
+    """
     result: list[Loss] = []
     for loss in losses:
         if result and _can_merge(result[-1], loss):
@@ -52,7 +56,7 @@ def _can_merge(first: Loss, second: Loss) -> bool:
 
 
 def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:
-    """Return the losses clipped to `log_start`."""
+    """Return the losses without the records below `log_start`, which are deleted and no longer count as lost."""
     return tuple(
         loss._replace(start_offset=max(loss.start_offset, log_start))
         for loss in losses
@@ -61,7 +65,11 @@ def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:
 
 
 def readable_from(losses: Iterable[Loss], log_start: int) -> int:
-    """Return the first offset at or after `log_start` whose object is not missing. `losses` must be sorted."""
+    """Return the first offset at or after `log_start` whose object is not missing. `losses` must be sorted.
+
+    For example, if the log starts at 0 and the objects of [0, 200) are gone, the result is 200. An object that exists
+    but is damaged is not skipped.
+    """
     for loss in losses:
         if loss.start_offset <= log_start < loss.end_offset and not loss.problem:
             log_start = loss.end_offset

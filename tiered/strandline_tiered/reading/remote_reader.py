@@ -1,24 +1,33 @@
-"""Reads segments from the bucket in cached chunks, with read-ahead.
+"""Reads segment objects from the bucket for consumers, with a cache, read-ahead and a limit on memory.
 
-A *chunk* is the range of a log that one request fetches. It is a whole number of checksummed blocks, so every byte returned
-has been verified against the data that the archiver read. Callers report what they consume with `advance`, which lets
-the reader follow their *scans* and give each a *window* of the memory (`strandline_tiered.reading.scans`).
+A request to the bucket is slow and costs money, whereas consumers fetch many small ranges. `RemoteReader` therefore
+downloads large ranges, shares them among consumers, and fetches the next range before it is needed. It uses these
+terms:
 
-The *tail* of an object is everything after its log: the indexes, the block checksums and the footer. A tail's *summary*
-is a smaller copy that suffices to verify chunks.
+- A *block* is 1 MiB of a segment's log. Each block has a checksum, which the leader computed before the upload.
+- A *chunk* is the range that one request fetches. It consists of whole blocks, so all its bytes can be verified.
+- The *tail* of an object follows the log, and holds the block checksums, the indexes and the footer. Its *summary* is a
+  smaller copy that suffices to verify chunks.
+- A *scan* is a series of reads, each of which begins where the previous one ended. Its *window* is the number of bytes
+  that are read ahead for it. `scans` divides the memory among the windows.
 
-- *Single flight*: concurrent readers of a chunk share one request. `RemoteReader` owns the request, so a consumer whose
-  fetch times out first finds the chunk in the cache on its next fetch.
-- *Read-ahead* fills a scan's window, also from the next segment, and uses only idle request slots. A larger window gets
-  larger chunks, which need fewer requests.
-- *Many scans*: a scan whose window is smaller than a block ends its reads at block boundaries. Between two reads it needs
-  only the unread end of a block and the summary of the tail, so hundreds of scans fetch each block once.
-- *Disk*: evicted chunks go to the disk cache, unless they were fetched for a scan. Otherwise a scan would write the whole
-  topic to the broker's disk, although the next scan can simply read ahead again.
-- *Limits*: memory (including fetches in flight), concurrent requests and queued requests are all limited. When the queue
-  is full, callers get `Unavailable` and retry.
-- *Large data*: no limit makes an object unreadable. Reads that are longer than the concurrent requests can fetch run one
-  at a time. A tail counts as at most a quarter of the memory, so at most four larger tails are held.
+The caller gets bytes with `read`, and then reports with `advance` how many of them the consumer has used. `advance`
+frees the chunks that the scan has passed, and reads ahead, also into the next segment. Read-ahead uses only idle
+request slots. A larger window gets larger chunks, which need fewer requests.
+
+Concurrent readers of a chunk share one request. The request runs in its own task, so it continues if a consumer's fetch
+times out, and the consumer finds the chunk in the cache on its next fetch.
+
+With hundreds of scans, a window can be smaller than a block. Such a scan ends its reads at block boundaries (see
+`RemoteReader.preferred_bytes`). Between two reads it then needs only the unread end of a block and the summary, so each
+block is still fetched only once.
+
+Evicted chunks go to the disk cache, unless they were fetched for a scan. Otherwise a scan would write the whole topic
+to the broker's disk, although the next scan can simply read ahead again.
+
+Memory, concurrent requests and queued requests are all limited. When the queue is full, callers get `Unavailable` and
+retry. No limit makes an object unreadable, however. Reads that exceed what the concurrent requests can fetch run one at
+a time. A huge tail is counted as only a quarter of the memory, so at most four such tails are held.
 """
 
 from __future__ import annotations
@@ -43,6 +52,7 @@ from strandline_tiered.stores.object_store import ObjectStore, Unavailable
 logger = logging.getLogger(__name__)
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=/)")
+"""Finds the cluster id and the topic id in an object's key."""
 
 T = TypeVar("T")
 
@@ -53,7 +63,7 @@ TAIL_SLOTS = 8
 _MIN_SAVED_BYTES = 32 << 10
 """The unread end of a chunk is copied only if that frees more than this."""
 _CHUNKS_PER_WINDOW = 3
-"""A scan's chunks are so small that its window holds this many, unless they are single blocks."""
+"""A scan's chunks are sized so that this many fit into its window. A chunk is never planned smaller than a block."""
 
 
 class SegmentRef(NamedTuple):
@@ -70,7 +80,7 @@ class SegmentRef(NamedTuple):
 
     @property
     def summary_name(self) -> ChunkName:
-        """The name of the tail's summary in the cache."""
+        """The name of the tail's summary in the cache. Its position is the end of the object, where no chunk can begin."""
         return ChunkName(self.key, self.object_bytes)
 
 
@@ -134,6 +144,12 @@ class _Slots:
 
     @contextlib.asynccontextmanager
     async def hold(self, size: int) -> AsyncIterator[None]:
+        """Wait for a free slot and `size` free bytes, and occupy them until the block exits.
+
+        Only the request that holds `_queue` waits for `_released`. The others wait for the lock in order of arrival, so
+        small requests cannot overtake a large one indefinitely. Each release sets the event, and the first request
+        checks again.
+        """
         async with self._queue:
             while not self._free_count or size > self._free_bytes:
                 self._released.clear()
@@ -164,12 +180,13 @@ class RemoteReader:
         self._max_flight_bytes = min(limit // 2, config.max_requests * config.chunk_bytes)
         self._cache: ChunkCache[bytes | Tail] = ChunkCache(limit)
         self._disk = disk
-        self._slots = _Slots(config.max_requests, self._max_flight_bytes)
+        self._chunk_slots = _Slots(config.max_requests, self._max_flight_bytes)
         self._tail_slots = _Slots(TAIL_SLOTS, limit // 2)
-        self._long_read = asyncio.Lock()
+        self._long_read_lock = asyncio.Lock()
+        # The running and queued fetches of chunks and tails.
         self._fetches: dict[ChunkName, asyncio.Task[Any]] = {}
         # Read-ahead fetches that no caller has requested yet.
-        self._ahead: set[ChunkName] = set()
+        self._unrequested: set[ChunkName] = set()
         # The sizes of the chunks in `_fetches`.
         self._fetch_sizes: dict[ChunkName, int] = {}
         # A lone scan's window covers the chunk that it is reading, and all that may be in flight.
@@ -183,7 +200,11 @@ class RemoteReader:
         return self._cache.used_bytes
 
     def preferred_bytes(self, segment: SegmentRef, position: int, max_bytes: int) -> int:
-        """Return how many of `max_bytes` to read, so that little of a block is left if the scan has no room for it."""
+        """Return how many bytes the caller should read at `position`, which is at most `max_bytes`.
+
+        If a read ends inside a block, the rest of the block must stay cached until the next read, or be fetched again.
+        A scan whose window is smaller than a block has no room for that, so its read is shortened to a block boundary.
+        """
         end = position + max_bytes
         boundary = _round_down(end, BLOCK_BYTES)
         has_room = self._scans.at(segment.key, position).window_bytes >= BLOCK_BYTES
@@ -201,6 +222,7 @@ class RemoteReader:
         if position < 0 or end <= position:
             return b""
         scan = self._scans.at(segment.key, position)
+        # Read in steps, each of which is as large as the concurrent requests can fetch together.
         step_bytes = _round_down(self._max_flight_bytes, BLOCK_BYTES)
         steps = range(_round_down(position, BLOCK_BYTES), end, step_bytes)
         if len(steps) == 1:
@@ -208,7 +230,7 @@ class RemoteReader:
         # Only one read at a time may be longer than the concurrent requests can fetch.
         is_long = end - position > step_bytes
         guard: contextlib.AbstractAsyncContextManager[object] = (
-            self._long_read if is_long else contextlib.nullcontext()
+            self._long_read_lock if is_long else contextlib.nullcontext()
         )
         async with guard:
             data = io.BytesIO()
@@ -226,11 +248,11 @@ class RemoteReader:
         sources = []
         start = position
         while start < end:
-            chunk = self._find(segment, start, scan)
+            chunk = self._find_chunk(segment, start, scan)
             if chunk is None:
-                chunk = self._plan(segment, start, end, scan)
+                chunk = self._plan_chunk(segment, start, end, scan)
             wanted = slice(start - chunk.name.start, end - chunk.name.start)
-            sources.append((self._chunk(segment, chunk, sequential=not scan.is_new), wanted))
+            sources.append((self._chunk_or_fetch(segment, chunk, sequential=not scan.is_new), wanted))
             start = chunk.end
         parts = []
         for source, wanted in sources:
@@ -241,17 +263,23 @@ class RemoteReader:
         return parts
 
     def advance(self, segment: SegmentRef, start: int, end: int, then: SegmentRef | None = None) -> None:
-        """Report that a scan has consumed [start, end) and continues there, or in the next segment, `then`."""
+        """Report that a scan has consumed the bytes [start, end) of a segment, and prepare for its next read.
+
+        The consumed chunks are retired, which means that they are evicted early. The scan's window grows, and fetches
+        start in the background to fill it. `then` is the segment that follows, or None if there is none or it is
+        unknown.
+        """
         scan = self._scans.consume(segment.key, start, end)
         position = start
         # Retire the chunks that the scan has consumed completely.
         while True:
-            chunk = self._find(segment, position, scan)
+            chunk = self._find_chunk(segment, position, scan)
             if chunk is None or chunk.end > end:
                 break
             self._cache.retire(chunk.name)
             position = chunk.end
-        # The new bytes count from the next read on, when the other scans have had their turn.
+        # The grown window is only stored for the next read, and the read-ahead below still uses the old one. By the next
+        # read, the bytes that other scans have consumed will have shrunk the grown window to this scan's fair share.
         grown_window_bytes = scan.window_bytes + GROWTH * (end - start)
         if end >= segment.log_bytes:
             self._cache.retire(segment.summary_name)
@@ -270,12 +298,16 @@ class RemoteReader:
             self._read_ahead(then, 0, window_end - segment.log_bytes, Scan(scan.window_bytes))
 
     async def summary(self, segment: SegmentRef) -> Tail:
-        """Return at least `Tail.summary`, which stays cached longer than a tail. Raises the same errors as `read`."""
+        """Return an object's block checksums and aborted transactions. Raises the same errors as `read`.
+
+        The result is the cached summary, or else the whole tail. Prefer this to `tail` if the indexes are not needed,
+        because a summary stays cached longer.
+        """
         return self._cached_summary(segment) or await self.tail(segment)
 
     async def tail(self, segment: SegmentRef) -> Tail:
         """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
-        tail_or_fetch = self._tail(segment)
+        tail_or_fetch = self._tail_or_fetch(segment)
         return tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
 
     async def locate(self, segment: SegmentRef, offset: int) -> int:
@@ -305,7 +337,7 @@ class RemoteReader:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _find(self, segment: SegmentRef, position: int, scan: Scan) -> _Chunk | None:
+    def _find_chunk(self, segment: SegmentRef, position: int, scan: Scan) -> _Chunk | None:
         """Return a chunk that holds `position` and is cached or in flight."""
         if position >= segment.log_bytes:
             return None
@@ -318,19 +350,25 @@ class RemoteReader:
                     return _Chunk(name, size)
         return None
 
-    def _plan(self, segment: SegmentRef, position: int, needed_end: int, scan: Scan) -> _Chunk:
-        """Choose a chunk to fetch for `position`. It ends before the next one that is cached or in flight."""
+    def _plan_chunk(self, segment: SegmentRef, position: int, needed_end: int, scan: Scan) -> _Chunk:
+        """Choose the range of a new chunk that contains `position`.
+
+        The chunk should reach `needed_end`, or further if the scan has a large window. It ends earlier at a multiple of
+        the largest chunk size, at the end of the log, or where another chunk is already cached or in flight.
+        """
         start, largest = _round_down(position, BLOCK_BYTES), self._config.chunk_bytes
         wanted_end = max(
             needed_end, start + _round_down(scan.window_bytes // _CHUNKS_PER_WINDOW, BLOCK_BYTES)
         )
         wanted_end = min(wanted_end, _round_down(start, largest) + largest)
         end = start + BLOCK_BYTES
-        while end < wanted_end and self._find(segment, end, scan) is None:
+        while end < wanted_end and self._find_chunk(segment, end, scan) is None:
             end += BLOCK_BYTES
         return _Chunk(ChunkName(segment.key, start), min(end, segment.log_bytes) - start)
 
-    def _chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> bytes | asyncio.Task[bytes]:
+    def _chunk_or_fetch(
+        self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool
+    ) -> bytes | asyncio.Task[bytes]:
         """Return a cached chunk or the task that fetches it. Raises Unavailable if the queue is full."""
         name = chunk.name
         cached = self._cache.get(name)
@@ -338,35 +376,44 @@ class RemoteReader:
             self.counters.hits += 1
             return cached
         self.counters.hits += name in self._fetches
-        self._ahead.discard(name)
-        self._check_waiting(name)
+        self._unrequested.discard(name)
+        self._reject_if_queue_full(name)
         return self._start_chunk(segment, chunk, sequential=sequential)
 
     def _start_chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> asyncio.Task[bytes]:
         self._fetch_sizes[chunk.name] = chunk.size
-        return self._start(chunk.name, lambda: self._fetch_chunk(segment, chunk, sequential=sequential))
+        return self._join_or_start_fetch(
+            chunk.name, lambda: self._fetch_chunk(segment, chunk, sequential=sequential)
+        )
 
     def _cached_summary(self, segment: SegmentRef) -> Tail | None:
         summary = self._cache.get(segment.summary_name)
         return summary if isinstance(summary, Tail) else None
 
-    def _tail(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
-        """Return the cached tail or the task that fetches it. A chunk fetch has already passed the queue limit."""
+    def _tail_or_fetch(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
+        """Return the cached tail or the task that fetches it. Raises Unavailable if the queue is full.
+
+        `for_chunk` skips that limit. The fetch of a chunk was already admitted, and cannot finish without the
+        checksums.
+        """
         name = segment.tail_name
         cached = self._cache.get(name)
         if isinstance(cached, Tail):
             return cached
         if not for_chunk:
-            self._check_waiting(name)
-        return self._start(name, lambda: self._fetch_tail(segment, name))
+            self._reject_if_queue_full(name)
+        return self._join_or_start_fetch(name, lambda: self._fetch_tail(segment, name))
 
-    def _check_waiting(self, name: ChunkName) -> None:
+    def _reject_if_queue_full(self, name: ChunkName) -> None:
+        """Raise Unavailable if `name` needs a new fetch and the queue is full. A running fetch can always be shared."""
         if len(self._fetches) >= self._config.max_waiting and name not in self._fetches:
             raise Unavailable(
                 f"get {name.key}: {len(self._fetches)} reads from the bucket are already queued"
             )
 
-    def _start(self, name: ChunkName, fetch: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def _join_or_start_fetch(
+        self, name: ChunkName, fetch: Callable[[], Coroutine[Any, Any, T]]
+    ) -> asyncio.Task[T]:
         """Return the running fetch of `name`, or start one."""
         running = self._fetches.get(name)
         if running is None:
@@ -377,7 +424,7 @@ class RemoteReader:
     def _on_fetch_done(self, name: ChunkName, task: asyncio.Task[Any]) -> None:
         del self._fetches[name]
         self._fetch_sizes.pop(name, None)
-        self._ahead.discard(name)
+        self._unrequested.discard(name)
         if task.cancelled():
             return
         # Waiting readers receive the error. A failed read-ahead has no reader, so count and log it here.
@@ -388,10 +435,10 @@ class RemoteReader:
 
     def _keep_unread(self, segment: SegmentRef, position: int, scan: Scan) -> ChunkName | None:
         """Keep what a scan needs for its next read at `position`, and return the chunk in which that read begins."""
-        chunk = self._find(segment, position, scan)
+        chunk = self._find_chunk(segment, position, scan)
         if chunk is None:
             return None
-        self._cache.keep(chunk.name)
+        self._cache.mark_needed(chunk.name)
         consumed_bytes = position - chunk.name.start
         # Each copy at least halves the chunk, so small reads do not copy the same bytes again and again.
         if consumed_bytes <= max(chunk.size // 2, scan.window_bytes, _MIN_SAVED_BYTES):
@@ -402,23 +449,23 @@ class RemoteReader:
         if not isinstance(data, bytes) or unread in self._fetches:
             return chunk.name
         self._cache.retire(chunk.name)
-        self._add(unread, data[consumed_bytes:], chunk.end - position)
+        self._cache_copy(unread, data[consumed_bytes:], chunk.end - position)
         return unread
 
     def _read_ahead(self, segment: SegmentRef, position: int, window_end: int, scan: Scan) -> None:
         """Prefetch the chunks of which at least half lies in [position, window_end)."""
-        self._cache.keep(segment.summary_name)
+        self._cache.mark_needed(segment.summary_name)
         while position < min(window_end, segment.log_bytes):
-            chunk = self._find(segment, position, scan)
+            chunk = self._find_chunk(segment, position, scan)
             if chunk is None:
-                chunk = self._plan(segment, position, position + 1, scan)
+                chunk = self._plan_chunk(segment, position, position + 1, scan)
                 middle = chunk.end - chunk.size // 2
                 if middle > window_end or not self._has_idle_slot(chunk.size):
                     return
                 self.counters.read_ahead += 1
-                self._ahead.add(chunk.name)
+                self._unrequested.add(chunk.name)
                 self._start_chunk(segment, chunk, sequential=True)
-            self._cache.keep(chunk.name)
+            self._cache.mark_needed(chunk.name)
             position = chunk.end
 
     def _has_idle_slot(self, size: int) -> bool:
@@ -426,6 +473,7 @@ class RemoteReader:
         return len(sizes) < self._config.max_requests and sum(sizes) + size <= self._max_flight_bytes
 
     async def _fetch_tail(self, segment: SegmentRef, name: ChunkName) -> Tail:
+        """Download a tail, and cache both the tail and its summary."""
         size = min(segment.object_bytes - segment.log_bytes, self._max_tail_bytes)
         async with self._tail_slots.hold(size):
             self._reserve(size)
@@ -435,17 +483,20 @@ class RemoteReader:
                 self._cache.release(size)
                 raise
             self._cache.fill(name, tail, size, unused=False)
+            # Later chunks need only the summary, so the full tail may be evicted early.
             self._cache.retire(name)
             summary = tail.summary()
-            self._add(segment.summary_name, summary, min(summary.size, self._max_tail_bytes))
+            self._cache_copy(segment.summary_name, summary, min(summary.size, self._max_tail_bytes))
             return tail
 
     async def _fetch_chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> bytes:
+        """Load a chunk from the disk cache or else from the bucket, and add it to the memory cache."""
         name, size = chunk
-        async with self._slots.hold(size):
+        async with self._chunk_slots.hold(size):
             self._reserve(size)
             try:
                 data = None if self._disk is None else await self._disk.load(name)
+                # Chunk sizes vary, so the disk may have a shorter or a longer chunk that begins at this position.
                 if data is None or len(data) < size:
                     data = await self._get_chunk(segment, name.start, chunk.end)
                 else:
@@ -454,18 +505,22 @@ class RemoteReader:
             except BaseException:
                 self._cache.release(size)
                 raise
-            # A chunk counts as sequential even if it was requested in flight, because readers often keep pace with the
-            # bucket.
-            self._cache.fill(name, data, size, unused=name in self._ahead, sequential=sequential)
+            # A chunk that was read ahead stays `sequential` even if a caller requested it while it was in flight. Consumers
+            # often keep pace with the bucket, and their chunks would otherwise all be written to the disk cache.
+            self._cache.fill(name, data, size, unused=name in self._unrequested, sequential=sequential)
             return data
 
-    def _add(self, name: ChunkName, value: bytes | Tail, size: int) -> None:
-        """Cache a part of another entry, unless the fetches in flight leave no room."""
+    def _cache_copy(self, name: ChunkName, value: bytes | Tail, size: int) -> None:
+        """Cache a copy of a part of another entry, namely a summary or the unread end of a chunk.
+
+        The copy is only an optimization, so it is dropped if the fetches in flight leave no room.
+        """
         if self._cache.can_reserve(size):
             self._reserve(size)
             self._cache.fill(name, value, size, unused=False, sequential=True)
 
     def _reserve(self, size: int) -> None:
+        """Reserve memory in the cache, and offer the evicted chunks of single lookups to the disk cache."""
         for evicted in self._cache.reserve(size):
             if evicted.unused:
                 self.counters.unused += 1
@@ -482,11 +537,11 @@ class RemoteReader:
             return tail
 
         data = await self._get(segment.key, segment.log_bytes, segment.object_bytes)
-        return await self._validated(segment, segment.log_bytes, segment.object_bytes, data, parse)
+        return await self._validate_or_refetch(segment, segment.log_bytes, segment.object_bytes, data, parse)
 
     async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
         """Fetch a chunk concurrently with the tail that holds its checksums."""
-        tail_or_fetch = self._cached_summary(segment) or self._tail(segment, for_chunk=True)
+        tail_or_fetch = self._cached_summary(segment) or self._tail_or_fetch(segment, for_chunk=True)
         data = await self._get(segment.key, start, end)
         tail = tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
 
@@ -494,9 +549,9 @@ class RemoteReader:
             tail.check(start, data)
             return data
 
-        return await self._validated(segment, start, end, data, checked)
+        return await self._validate_or_refetch(segment, start, end, data, checked)
 
-    async def _validated(
+    async def _validate_or_refetch(
         self, segment: SegmentRef, start: int, end: int, data: bytes, validate: Callable[[bytes], T]
     ) -> T:
         """Validate the data, and refetch it on failure in case it was corrupted in transit. Raises FormatError."""
