@@ -1,13 +1,16 @@
 """A bounded cache of open files, which lets thousands of partitions share a few hundred file descriptors.
 
+Every segment has a log file and several indexes, so a broker has far more files than it may keep open. Logs therefore
+refer to their files by path, and get an open file from a `FileCache` when they need one.
+
 Two kinds of files count against `max_open_files`:
 
 - Files that are read or rarely written (sealed segments, indexes, idle partitions). The least recently used one is evicted.
 - Files that active segments hold for appends (`add_writer`). When there are too many, a segment that has not grown since
   the last check releases its file and reopens it for its next append.
 
-Only a sixteenth of the limit is reserved for the first kind. If partitions are written round-robin, a shortage of even one
-descriptor makes every append reopen its file.
+The second kind, the *writers*, may use fifteen sixteenths of the limit. They get so much because a shortage of even one
+descriptor makes every append reopen its file when partitions are written round-robin.
 
 Files are never closed explicitly, because a response may still be sending from an evicted file (see `disk.File`). While
 responses hold too many files, `open_to_send` fails, so that descriptors remain for writes.
@@ -57,7 +60,7 @@ class FileCache:
         "_files",
         "_former_paths",
         "_lock",
-        "_newest",
+        "_newest_writer",
         "_send_limit",
         "_writers",
         "cold_reads",
@@ -70,16 +73,19 @@ class FileCache:
     ) -> None:
         """Set `whole_disk` if this is the disk's only cache. Only then can it count the files that responses hold."""
         assert max_open_files >= 1
+        # While the disk has more open files than this, `open_to_send` opens no further file.
         self._send_limit = max_open_files + _UNSYNCED_FILES if whole_disk else sys.maxsize
         self.disk = disk
         self.cold_reads = ColdReads(disk)
         self.max_open_files = max_open_files
+        # The cached files by path, least recently used first.
         self._files: OrderedDict[str, File] = OrderedDict()
-        # Maps writers to their size at the last check, least recently checked first. The size of the newest writer is
-        # refreshed after its first append. A plain dict would be slow, because finding its first entry scans all the slots
-        # that were deleted from the front.
+        # Maps writers to their size at the last check, least recently checked first. A plain dict would be slow,
+        # because finding its first entry scans all the slots that were deleted from the front.
         self._writers: OrderedDict[Writer, int] = OrderedDict()
-        self._newest: Writer | None = None
+        # A writer is added just before it appends. That first append must not count as a sign that the writer is still in
+        # use, so `_take_idle_writer` records the size of the most recently added writer again.
+        self._newest_writer: Writer | None = None
         self._lock = threading.Lock()
         # Lets `open` notice an eviction that happened while it did not hold the lock.
         self._evictions = 0
@@ -101,11 +107,15 @@ class FileCache:
         with self._lock:
             if evictions == self._evictions:  # otherwise the path may belong to another file by now
                 self._files[path] = file
-                self._shrink(self.max_open_files - len(self._writers))
+                self._evict_down_to(self.max_open_files - len(self._writers))
         return file
 
     def require_name(self, path: str) -> None:
-        """Raise ColdRead if the caller must not wait for the disk and `open` would. Raises DiskError."""
+        """Check that opening `path` will not block the event loop.
+
+        Opening a file waits for the disk if the kernel has not cached its directory entry. In that case, a caller inside
+        `with cold_reads:` gets ColdRead and retries later (see `cold_reads.py`). Raises DiskError.
+        """
         if path not in self._files and self.cold_reads.must_not_wait:
             former = self._former_paths.get(path)
             if former is not None:
@@ -121,6 +131,7 @@ class FileCache:
         return file.pread(length, offset)
 
     def _open(self, path: str) -> File:
+        """Open a file. If the process has run out of descriptors, empty the cache and try once more."""
         try:
             return self._open_by_either_path(path)
         except DiskError as error:
@@ -146,7 +157,10 @@ class FileCache:
         return self._open(path)
 
     def expect_rename(self, source: str, target: str) -> None:
-        """Open the file at `source` as `target`, until `end_rename` or `forget`."""
+        """Make a file available under the path `target` although a thread has yet to rename it from `source`.
+
+        `open(target)` tries both paths until the caller calls `end_rename` or `forget`.
+        """
         self._former_paths[target] = source
         self.forget(source)
         self.evict(target)
@@ -163,13 +177,17 @@ class FileCache:
         """
         if self.disk.open_files > self._send_limit and path not in self._files:
             with self._lock:
-                self._shrink(0)
+                self._evict_down_to(0)
             if self.disk.open_files > self._send_limit:
                 raise DiskError(errno.EMFILE, "responses to slow consumers hold too many open files", path)
         return self.open(path)
 
     def to_sync(self, file: File | ClosedFile) -> File | ClosedFile:
-        """Return a handle to sync `file` later. Over the limit it is a `ClosedFile`, as many logs may roll at once."""
+        """Return the object that the caller should keep in order to sync `file` later.
+
+        Normally that is `file` itself, which then stays open until the sync. Many logs may roll at once, however, so if
+        too many files are open, the result is a `ClosedFile`, which needs no descriptor while it waits.
+        """
         return ClosedFile(self.disk, file.path) if self.disk.open_files > self.max_open_files else file
 
     def evict(self, path: str) -> None:
@@ -200,15 +218,19 @@ class FileCache:
             idle.release()
         with self._lock:
             self._writers[writer] = writer.size
-            self._newest = writer
-            self._shrink(self.max_open_files - len(self._writers))
+            self._newest_writer = writer
+            self._evict_down_to(self.max_open_files - len(self._writers))
 
     def _take_idle_writer(self, max_writers: int) -> Writer | None:
-        """Remove and return an idle writer, or return None if there are fewer than `max_writers` writers."""
+        """Remove and return an idle writer, or return None if there are fewer than `max_writers` writers.
+
+        A writer is idle if its size has not changed since the last check. The loop ends even if all writers are busy,
+        because it records each new size, and no writer appends while the loop runs.
+        """
         with self._lock:
             writers = self._writers
-            if self._newest is not None and self._newest in writers:
-                writers[self._newest] = self._newest.size
+            if self._newest_writer is not None and self._newest_writer in writers:
+                writers[self._newest_writer] = self._newest_writer.size
             while len(writers) >= max_writers:
                 writer, checked_size = writers.popitem(last=False)
                 if writer.size == checked_size:
@@ -221,7 +243,7 @@ class FileCache:
         with self._lock:
             self._writers.pop(writer, None)
 
-    def _shrink(self, count: int) -> None:
+    def _evict_down_to(self, count: int) -> None:
         """Evict the least recently used files until `count` remain, but keep at least one. Hold the lock."""
         while len(self._files) > max(1, count):
             self._files.popitem(last=False)

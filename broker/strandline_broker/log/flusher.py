@@ -1,5 +1,11 @@
 """Group commit: a thread syncs all logs with pending writes and reports the result to the event loop.
 
+An append only reaches the page cache. To make it durable, the caller passes the log to `Flusher.request`:
+
+1. On the event loop, `Log.begin_sync` captures the log's unsynced changes as a `SyncWork`.
+2. A thread runs the queued syncs. The syncs whose results it reports together are a *group*.
+3. Back on the event loop, `Log.finish_sync` advances each log's `synced_end`, and `on_synced` is called.
+
 Requests accumulate while a group is being synced. Under load each sync therefore covers many writes and many logs, and on
 an idle broker a log is synced immediately.
 
@@ -7,8 +13,8 @@ On a slow disk, a log does not wait for the rest of its group. Finished syncs ar
 in parallel, which costs the file system's journal little extra time. Two syncs of the same log never overlap, because the
 later one does not cover the files of the earlier one.
 
-After a restart or a failover, thousands of logs must record a new leader epoch. These logs are synced together, because
-each would otherwise wait for the disk three times.
+After a restart or a failover, thousands of logs must record a new leader epoch. Each would wait for the disk three
+times, so they get one *shared sync*, which syncs the whole file system instead (see `shared_sync.py`).
 
 A failed sync is never retried, because the kernel has already dropped the dirty pages. The log goes offline and `on_failed`
 is called.
@@ -32,6 +38,7 @@ logger = logging.getLogger(__name__)
 
 
 MAX_PARALLEL_SYNCS: Final = 4
+"""The number of threads that sync at once while the disk is slow. Otherwise one thread does all syncs."""
 _SLOW_SYNC_S: Final = 0.01
 """A group, or part of a group, is slow if its sync takes longer than this."""
 
@@ -59,14 +66,21 @@ class Flusher:
         self._requested: dict[Log, None] = {}
         # The logs whose sync is queued or running.
         self._syncing: set[Log] = set()
-        # Syncs that no thread has started. The threads share this deque, so it is never replaced.
+        # Syncs that no thread has started. An item is one log's sync, or the syncs of all logs in a shared sync. The
+        # threads share this deque, so it is never replaced.
         self._queue: deque[list[SyncWork]] = deque()
+        # The single-log syncs that threads are running now.
         self._running: set[SyncWork] = set()
         self.shared_syncs: set[SyncWork] = set()
-        """The first work of each running sync of many logs, which may rightly take long."""
+        """The shared syncs that are running now, each represented by the `SyncWork` of its first log.
+
+        They are kept apart from `_running`, because they can be slow on a healthy disk and so must not count as a stall.
+        """
+        # The number of `_run` jobs that were submitted and whose end the event loop has not processed yet.
         self._threads = 0
         # How many threads may sync at once. It is above 1 only while the disk is slow.
         self._threads_wanted = 1
+        # `drain` creates this future and waits for it. `_finish` completes and clears it when no thread is left.
         self._idle: asyncio.Future[None] | None = None
         self.groups = 0
         """Groups synced so far, for metrics."""
@@ -78,10 +92,15 @@ class Flusher:
             self._start()
 
     def awaited(self) -> list[Hashable]:
-        """Return a token for each running sync of one log and for the queue. A token changes when its work advances."""
-        is_queue_due = self._threads > 0 and not self.shared_syncs
+        """Return a token for each piece of work that producers may be waiting for, to detect a stalled disk.
+
+        `server/stall_watch.py` calls this repeatedly. A token is an opaque value, and one that keeps appearing means
+        that its work makes no progress. Each running single-log sync is a token. One more token stands for the flusher
+        as a whole and changes with every finished group. That token is omitted during a shared sync, which may be slow.
+        """
+        should_make_progress = self._threads > 0 and not self.shared_syncs
         tokens: list[Hashable] = [*self._running.copy()]
-        if is_queue_due:
+        if should_make_progress:
             tokens.append((self, self.groups))
         return tokens
 
@@ -97,6 +116,7 @@ class Flusher:
             if work is None:
                 continue
             self._syncing.add(log)
+            # The only small file that a sync writes is the one with the leader epochs.
             if work.small_files:
                 with_new_epochs.append(work)
             else:
@@ -127,18 +147,24 @@ class Flusher:
             running.discard(works[0])
             done += works
             if self._queue and self._loop.time() - started_s > _SLOW_SYNC_S:
+                # The disk is slow and more syncs are queued, so do not make the finished logs wait for them.
                 self._report(done, ended=False, slow=True)
                 done, started_s = [], self._loop.time()
         self._report(done, ended=True, slow=self._loop.time() - started_s > _SLOW_SYNC_S)
 
     def _report(self, done: list[SyncWork], *, ended: bool, slow: bool) -> None:
+        """Pass finished syncs from a worker thread to `_finish` on the event loop."""
         try:
             self._loop.call_soon_threadsafe(self._finish, done, ended, slow)
         except RuntimeError:
             logger.warning("the event loop is closed; discarding sync results: %d", len(done))
 
     def _finish(self, works: list[SyncWork], ended: bool, slow: bool) -> None:
-        """Process a thread's results. `ended` is true if the thread has finished."""
+        """Apply the results that a thread has reported, call the callbacks and start the next syncs.
+
+        `ended` means that the thread runs no further syncs. `slow` means that these syncs took longer than
+        `_SLOW_SYNC_S`, in which case more threads may be used until a report is fast again.
+        """
         if ended:
             self._threads -= 1
         self._threads_wanted = MAX_PARALLEL_SYNCS if slow else 1

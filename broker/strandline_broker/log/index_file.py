@@ -1,6 +1,13 @@
 """The storage that all indexes of a segment share: fixed-size entries in a file, followed by a buffer in memory.
 
-An entry leaves the buffer only after a step of the log's `FileChanges` has written it, so lookups never wait for a write.
+The event loop adds index entries, but it must not wait for the disk. A new entry therefore goes into a buffer, and a
+thread writes it later, as a *step* in the log's queue of file changes (see `changes.py`):
+
+    entry number:  0 ........... _stored ............ len(index)
+                   |  in the file  |  in `_tail`  |
+
+An entry leaves the buffer only after its write has succeeded, so lookups never wait for a write, and a failed write
+loses nothing. The subclasses in `indexes.py` and `transactions.py` define the entries and the lookups.
 """
 
 from __future__ import annotations
@@ -31,9 +38,9 @@ class IndexFile(Generic[Entry]):
         "_cuts",
         "_files",
         "_is_rebuilding",
+        "_pending_writes",
         "_stored",
         "_tail",
-        "_writes",
         "path",
         "write_failed",
     )
@@ -47,9 +54,11 @@ class IndexFile(Generic[Entry]):
         self._stored = 0
         self._tail: list[Entry] = []
         # The number of unfinished writes.
-        self._writes = 0
-        # Counts truncations, each of which invalidates the unfinished writes.
+        self._pending_writes = 0
+        # Counts truncations. A write that was queued before a truncation may contain removed entries, so it compares this
+        # number when it finishes, and leaves `_stored` alone if the number has changed.
         self._cuts = 0
+        # True inside `rebuilding`, where entries must stay in the buffer.
         self._is_rebuilding = False
         self.write_failed = False
         """Whether the last write failed. The writing thread sets it, so that later steps can read it."""
@@ -60,14 +69,18 @@ class IndexFile(Generic[Entry]):
     @property
     def is_unwritten(self) -> bool:
         """Whether the last write is unfinished or has failed."""
-        return self._writes > 0 or self.write_failed
+        return self._pending_writes > 0 or self.write_failed
 
     def _encode(self, entries: Sequence[Entry]) -> bytes:
         pack = self.entry_format.pack
         return b"".join([pack(*entry) for entry in entries])
 
     def flush(self) -> ClosedFile | None:
-        """Write all buffered entries. Return the file to sync afterwards, or None if an inline write failed."""
+        """Queue a write of all buffered entries, and return the file that the caller must sync after that write.
+
+        During recovery and shutdown, the queue is *inline*, which means that the write happens at once. The result is
+        None if such a write has failed.
+        """
         is_accepted = self._write(len(self._tail))
         return ClosedFile(self._files.disk, self.path) if is_accepted else None
 
@@ -87,7 +100,7 @@ class IndexFile(Generic[Entry]):
 
     def _spill(self, count: int) -> None:
         """Write the oldest `count` buffered entries, unless a write or a rebuild is in progress."""
-        if not (self._writes or self._is_rebuilding):
+        if not (self._pending_writes or self._is_rebuilding):
             self._write(count)
 
     def _write(self, count: int, *, whole: bool = False) -> bool:
@@ -115,27 +128,30 @@ class IndexFile(Generic[Entry]):
                 self.write_failed = has_failed
 
         def done() -> None:
-            self._writes -= 1
+            self._pending_writes -= 1
             self._files.evict(path)  # the cached file has the former size
             if cuts_before == self._cuts:
                 del self._tail[: stored_after - self._stored]
                 self._stored = stored_after
 
         def failed(error: OSError) -> None:
-            self._writes -= 1
+            self._pending_writes -= 1
             logger.warning(
                 "%s: cannot write the index, keeping its entries in memory (%d): %s", path, count, error
             )
 
-        self._writes += 1
+        self._pending_writes += 1
         return self._changes.add(write, done, failed, background=True) is None
 
     def _mark_incomplete(self, path: str) -> None:
-        """Make recovery reject the file after a failed write. Indexes that are replayed need no mark. Blocks."""
+        """Make recovery reject the file, because a failed write has left it without some entries. Blocks.
+
+        This default does nothing, which suits an index whose missing entries recovery restores by replaying the log.
+        """
 
     def _cut(self, count: int) -> bool:
         """Keep the first `count` entries, and return whether the file changes. Raises DiskError."""
-        changes_file = count < self._stored or self._writes > 0
+        changes_file = count < self._stored or self._pending_writes > 0
         del self._tail[max(count - self._stored, 0) :]
         self._stored = min(self._stored, count)
         if changes_file:

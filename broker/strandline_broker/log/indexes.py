@@ -1,5 +1,9 @@
 """The two sparse indexes of a segment, which let a lookup by offset or by time start near its batch.
 
+A segment file is a plain sequence of batches, so finding an offset in it would take a scan from the start. An index is
+*sparse* because it lists only some batches. For example, if the offset index lists the offsets 100 and 200, a read of
+offset 150 scans the batch headers from the position of offset 100. A segment is *sealed* when it gets no more appends.
+
 The indexes have exactly Kafka's format: sorted, fixed-size, big-endian entries, one per `index.interval.bytes` of log.
 
 | index | entry | meaning |
@@ -33,6 +37,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 NO_TIMESTAMP = -1
 MAX_OFFSET = (1 << 63) - 1
+"""The largest 64-bit offset, which stands for "no upper bound"."""
 _SPILL_AT_ENTRIES = 1024
 """When the buffer has this many entries, its older half is written to the file."""
 _BLOCK_ENTRIES = 512
@@ -54,6 +59,7 @@ class SparseIndex(IndexFile[IndexEntry]):
         self.max_entries = max_bytes // self.entry_format.size
         # The block that was last read from the file. It serves many lookups of a sequential reader.
         self._block = b""
+        # `_block` holds the entries with the numbers `[_block_start, _block_end)`.
         self._block_start = self._block_end = 0
 
     def load(self) -> bool:
@@ -69,9 +75,9 @@ class SparseIndex(IndexFile[IndexEntry]):
         if partial_entry_bytes:
             self._stored = 0
             return False
-        return self._plausible()
+        return self._looks_sorted()
 
-    def _plausible(self) -> bool:
+    def _looks_sorted(self) -> bool:
         """Check that the first and last entries are in order, which preallocated zeros and garbage rarely are."""
         count = len(self)
         if count == 0:
@@ -116,7 +122,11 @@ class SparseIndex(IndexFile[IndexEntry]):
         return stored + self._encode(self._tail)
 
     def _count_at_most(self, column: int, limit: int) -> int:
-        """Return how many entries have at most `limit` in a column."""
+        """Return how many entries have at most `limit` in a column.
+
+        `column` is 0 or 1, the first or second value of an `IndexEntry`. Both columns are sorted, so the result minus
+        one is the number of the last such entry. The file is searched only if the buffer has no such entry.
+        """
         tail = self._tail
         if tail and tail[0][column] <= limit:
             low, high = 0, len(tail)
@@ -130,7 +140,11 @@ class SparseIndex(IndexFile[IndexEntry]):
         return self._count_stored(column, limit) if self._stored else 0
 
     def _count_stored(self, column: int, limit: int) -> int:
-        """Binary-search the file, reading single entries until the range fits into one block."""
+        """Do the search of `_count_at_most` among the entries in the file, with few reads.
+
+        The binary search first narrows `[low, high)` to the size of one block, either with the cached block or by
+        reading single entries. It then loads that range unless it is cached, and finishes in memory.
+        """
         size = self.entry_format.size
         unpack = self.entry_format.unpack_from
         start, end = self._block_start, self._block_end
@@ -166,8 +180,10 @@ class SparseIndex(IndexFile[IndexEntry]):
         return low
 
     def _add(self, entry: IndexEntry) -> None:
+        """Buffer an entry, and write the older half of a large buffer. Readers at the log end need the newer half."""
         tail = self._tail
         tail.append(entry)
+        # The buffer keeps growing while writes fail. The modulo limits the retries to one per `_SPILL_AT_ENTRIES`.
         if len(tail) % _SPILL_AT_ENTRIES == 0:
             self._spill(len(tail) // 2)
 
@@ -233,7 +249,11 @@ class OffsetIndex(SparseIndex):
         return self.base_offset + relative, position
 
     def entry_at_most(self, limit: int) -> tuple[int, int]:
-        """Return (last offset, position) of the last entry not beyond position `limit`, or the segment's start."""
+        """Return (last offset, position) of the last entry not beyond position `limit`, or the segment's start.
+
+        This is the reverse of `lookup`. It searches by byte position, and so finds a batch boundary near `limit` without
+        reading the segment.
+        """
         count = self._count_at_most(1, limit)
         if count == 0:
             return self.base_offset, 0

@@ -1,10 +1,14 @@
-"""Inspects the records inside batches without blocking the event loop.
+"""Reads the records inside batches without blocking the event loop.
 
-A small batch may decompress to a large size. Small batches are inspected inline, and all others in one thread per process.
-Decompression and the compiled scanner release the GIL there.
+Most of the broker needs only batch headers. Validation and searches by timestamp need the records, which means
+decompressing and scanning the batch. A small batch may decompress to a large size, so that can take long.
 
-The thread runs its jobs in order. A job is about one batch, and each connection waits for its job before it submits the
-next. Connections therefore take turns, and the queue is no longer than their number.
+A batch within `INLINE_RECORDS` and `MAX_INLINE_BYTES` is inspected *inline*, that is, directly on the event loop. Any
+other batch goes through `in_thread` to the *inspection thread*, of which a process has one. Decompression and the
+compiled record scanner release the GIL there. The scanner calls `pause` regularly, so that a job can be cancelled.
+
+The thread runs its jobs in order. A job covers roughly one batch, and each connection waits for its job before it
+submits the next. Connections therefore take turns, and the queue is no longer than their number.
 """
 
 from __future__ import annotations
@@ -28,17 +32,19 @@ if TYPE_CHECKING:
     from strandline_broker.wire.primitives import Buffer
 
 MAX_INLINE_RECORDS = 1_000
+"""The most records that the pure Python scanner reads inline."""
 MAX_INLINE_BYTES = 1 << 20
-"""Limits on the records and decompressed bytes that are inspected inline. Each stands for a millisecond or a few."""
+"""The most decompressed bytes that are read inline. Either limit corresponds to one or a few milliseconds of work."""
 COMPILED_SPEEDUP = 40
-"""The compiled scanner reads this many times as many records inline and between two pauses."""
+"""The factor by which the limits on records rise if the faster, compiled scanner is installed."""
 _SPEEDUP = COMPILED_SPEEDUP if IS_COMPILED else 1
 INLINE_RECORDS = MAX_INLINE_RECORDS * _SPEEDUP
+"""The most records that the installed scanner reads inline."""
 _RECORDS_PER_PAUSE = 256 * _SPEEDUP
 _PAUSE_S = 50e-6
 
 Pause = Callable[[], int] | None
-"""`pause` in a thread, and None on the event loop."""
+"""The callback that a scanner calls between records: `pause` in a thread, or None on the event loop."""
 _Result = TypeVar("_Result")
 
 _executor = ThreadPoolExecutor(1, "batches")
@@ -58,6 +64,7 @@ class _Job:
         self.cancelled = False
 
 
+# `_current.job` is the job that this thread is running. It lets `pause` see a cancellation without an argument.
 _current = threading.local()
 
 
@@ -81,7 +88,10 @@ async def in_thread(work: Callable[[], _Result]) -> _Result:
 
 
 def pause() -> int:
-    """Stop a cancelled job, let the event loop run, and return how many records to scan before the next pause."""
+    """Interrupt a long scan briefly, and return how many records the scanner may read before it calls this again.
+
+    If the job's caller was cancelled, this raises an exception that ends the job.
+    """
     job = getattr(_current, "job", None)
     if job is not None and job.cancelled:
         raise _JobCancelled
@@ -118,14 +128,19 @@ async def latest_record(
 async def _search(
     header: BatchHeader, read: Callable[[], Buffer], timestamp_ms: int, floor: int, end: int
 ) -> tuple[int, int] | None:
-    """Return the record that `Scanner.search` finds among the offsets [floor, end)."""
+    """Return the record that `Scanner.search` finds among the offsets [floor, end).
+
+    That is the first record at or after `timestamp_ms`, or, if there is none, the first one with the largest timestamp.
+    `latest_record` passes `LONG_MAX` in order to get the second kind of result.
+    """
     floor, end = max(floor, header.base_offset), min(end, header.next_offset)
     if floor >= end:
         return None
     if header.is_log_append_time:
         if header.record_count == header.last_offset_delta + 1:
             return header.max_timestamp, floor  # every offset of the batch has a record
-        # All records have the header's time, so the first in the range is wanted.
+        # Some offsets have no record, so the batch must be scanned for the first one that has. With LogAppendTime all
+        # records count as having the header's time, so search for the lowest time, which any record matches.
         timestamp_ms = -LONG_MAX - 1
 
     def search(max_bytes: int, pause: Pause) -> tuple[int, int] | None:

@@ -3,6 +3,17 @@
 A log is a sequence of segments, of which only the last, the *active* segment, is written. The log also maintains the leader
 epochs and the state of idempotent producers. Replication and clients are handled by the layers above.
 
+These terms are used throughout:
+
+- To *roll* is to *seal* the active segment, which ends its appends, and to start a new one.
+- A *step* is a job in `changes`, the queue through which threads change the log's files in order (see `changes.py`).
+  During recovery and shutdown the queue is *inline*, which means that each step runs at once in the calling thread.
+- A *spare* is an empty file that was created in advance. A roll appends to a spare at once, and a step renames it.
+- The *companions* of a segment are its indexes and its producer snapshot. They can be rebuilt from the records.
+- The *recovery point* is the offset below which records and companions are durable. Recovery validates the rest.
+- A *replay* reads batches to rebuild the producer state. A *replay gap* is a damaged range that it had to skip.
+- A *tiered* log is also uploaded to an object store, the *bucket*, which may have older records than this broker.
+
 A leader appends in two steps, so that a burst of requests costs one system call. `stage` validates a batch and assigns its
 offsets in place, and `commit` writes all staged batches. A follower uses `append_follower`, which keeps the leader's
 offsets and epochs and checks only integrity. A failed write rolls back the file, the offsets and the producer state.
@@ -97,9 +108,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _Result = TypeVar("_Result")
 _SMALL_CACHE_FILES = 16
+"""The size of the private file cache of a log that is opened without a shared one."""
 _MAX_STEPS_TO_ROLL: Final = 512
 """A log with more unfinished steps does not roll, which limits its queue while the disk stalls."""
+# Values for `Staged.duplicate`, named so that the append path can pass them by position.
 _NEW, _DUPLICATE = False, True
+# Overwrites the first three fields of a batch: base offset, length and leader epoch. The checksum covers none of them.
 _pack_offsets = struct.Struct(">qii").pack_into
 
 
@@ -119,7 +133,7 @@ class Staged:
 
 
 class RecoveryPointKeeper(Protocol):
-    """Stores recovery points. A log calls it before discarding synced records, and after a failed append."""
+    """What a log needs from its owner, normally `LogManager`, which keeps the checkpoint files that all logs share."""
 
     def store_recovery_point(self, log: Log, offset: int) -> None:
         """Record durably that everything from `offset` on must be checked after a crash. Blocks. Raises DiskError."""
@@ -135,13 +149,20 @@ class RecoveryPointKeeper(Protocol):
 
 
 class DamageWatcher:
-    """Is told about damage to a log. The broker's watcher repairs and reports it, and this one does nothing."""
+    """Receives a log's reports of damaged files.
+
+    The broker installs a watcher that verifies, repairs and reports the damage. This base class is the default, and
+    ignores all reports.
+    """
 
     def damage_suspected(self, log: Log, offset: int) -> None:
         """Verify the segment that contains `offset` soon."""
 
     def read_again(self, log: Log, offset: int) -> None:
-        """Record that a consumer is sent the records from `offset` on, and may not be the first to get them."""
+        """Record that a consumer is sent the records from `offset` on, and that they may have been sent before.
+
+        A consumer that cannot decode a batch fetches it again, so repeated reads of one offset are a sign of damage.
+        """
 
     def damage_changed(self, log: Log) -> None:
         """Handle a change of `Segment.damage` in one of the log's segments."""
@@ -154,7 +175,7 @@ _NO_WATCHER: Final = DamageWatcher()
 
 
 class RunningCleaning(Protocol):
-    """A cleaning in progress. The log aborts it before changing the segments that it reads."""
+    """A compaction of the log that is in progress. The log aborts it before changing the segments that it reads."""
 
     def abort(self) -> None:
         """Stop the cleaning from changing the log."""
@@ -229,6 +250,7 @@ class Log:
         self.disk = files.disk
         self.directory = directory
         self.keeper: RecoveryPointKeeper | None = None
+        """Stores the recovery point. `LogManager` sets it after opening the log; without it, nothing is stored."""
         self.watcher = _NO_WATCHER
         # The highest offset from which a consumer was sent records.
         self._furthest_consumed = -1
@@ -246,12 +268,18 @@ class Log:
         self.on_written: Callable[[], object] = lambda: None
         """Called when a step has advanced `written_end`."""
         self.pause_count = 0
-        """Appends are rejected while this is above 0, to leave the last free disk space to a deletion."""
+        """The number of active `LogManager.appends_paused` blocks.
+
+        Appends are rejected while it is above 0, so that a deletion can use the last free space of a full disk.
+        """
         self.producers = ProducerState(expiration_ms=producer_expiration_ms)
         self.files = files
         self._config = config
-        # Incremented by every truncation, which invalidates the end offsets that earlier syncs captured.
+        # A *round* is the time between two truncations or reopenings, each of which increments this number. A sync that
+        # began in an earlier round captured an end offset that may now refer to other records, so it must not advance
+        # `synced_end`.
         self.sync_round = 0
+        # The syncs between `begin_sync` and `finish_sync`.
         self._in_flight: list[SyncWork] = []
         self.failed = ""
         # The thread that runs `reopen`, or 0. Another failure resets it, so that the log stays offline.
@@ -277,8 +305,10 @@ class Log:
 
         `clean` means that the log was last shut down with `close`. Otherwise the log is validated from `recovery_point` on,
         truncated at the first invalid batch, and synced. `start_offset` is the log start in the broker's checkpoint.
-        Transactions with a marker at or above `high_watermark` are not settled. `names_synced` means that the caller has
-        synced the directory. Raises DiskError.
+
+        A transaction whose marker is at or above `high_watermark` still holds back the last stable offset, because the
+        marker may not be replicated yet. `names_synced` means that the caller has already made the directory's entries
+        durable, which saves a sync. Raises DiskError.
         """
         if files is None:
             files = FileCache(disk, _SMALL_CACHE_FILES)
@@ -292,6 +322,7 @@ class Log:
         return log
 
     def _load(self, now_ms: int, last_run: LastRun, *, names_synced: bool) -> None:
+        """Read the log from the disk, and set all the fields that depend on its contents. `reopen` runs this again."""
         loaded = load_log(
             self.files,
             self.changes,
@@ -322,9 +353,12 @@ class Log:
             decision=loaded.decision,
         )
         self.staged: list[Batch] = []
+        """The batches that have their offsets but are not written yet."""
         self._staged_bytes = 0
         self.now_ms = now_ms
+        """The time that a caller passed most recently. The log has no clock of its own."""
         self.set_segments(loaded.segments)
+        # `end_offset` follows the last written batch, and `_next_offset` follows the last staged one.
         self.end_offset = self._next_offset = self.active.next_offset
         self.synced_end = self.end_offset
         self.append_times = AppendTimes(
@@ -337,17 +371,19 @@ class Log:
         )
         # The files that the next sync covers, apart from the active segment (`_active_dirty`).
         self._dirty_files: list[File | ClosedFile] = []
-        # The companions of a segment are its indexes and its producer snapshot. These await the scheduling of their sync.
+        # Indexes and snapshots that are written, and whose sync `_sync_companions` has yet to schedule.
         self._companions: list[File | ClosedFile] = []
         # The offsets of the rolls whose companions are being synced. The recovery point does not pass them.
         self._unsynced_rolls: list[int] = []
-        # The first offsets of the segments whose spare files are not renamed yet. `written_end` does not pass them.
+        # The first offsets of the segments that are still in spare files, oldest first. Recovery deletes spare files, so
+        # `written_end` does not pass these offsets.
         self._unnamed_bases: list[int] = []
         # Sealed segments whose indexes may not be written yet, for example because the disk is full.
         self._sealing: list[Segment] = []
-        # The segment that was due to roll when there was no spare.
+        # The segment that was due to roll when no spare was available. `_roll_late` rolls it when one arrives.
         self._late_roll: Segment | None = None
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
+        # Whether the active segment's file has changed since the last `begin_sync`.
         self._active_dirty = False
         self.abort_counts = AbortCounts(self.disk, self.changes, self.directory, loaded.evidence.abort_counts)
         self.record_abort_counts()
@@ -424,7 +460,11 @@ class Log:
 
     @property
     def gaps_below(self) -> int:
-        """The offset up to which records may be missing between batches. An earlier version kept no compaction history."""
+        """The offset up to which a gap between two batches is legitimate, and not a sign of damage.
+
+        Compaction leaves gaps, and offsets below the log start no longer matter. A compacted topic may have gaps
+        anywhere, because its log may come from a version that did not record how far it had compacted.
+        """
         if self._config.compact:
             return LONG_MAX
         return max(self.compaction.offsets.compacted_below, self.boundaries.wanted_start)
@@ -450,7 +490,10 @@ class Log:
 
     @property
     def replay_gaps(self) -> list[ReplayGap]:
-        """The damaged ranges above the log start that the producer state lacks until `replay_producers`."""
+        """The damaged ranges above the log start whose batches are missing from the producer state.
+
+        A range stays in this list after its repair, until `replay_producers` has read its batches.
+        """
         return [gap for gap in self.producers.replay_gaps if gap.end_offset > self.start_offset]
 
     @property
@@ -459,7 +502,10 @@ class Log:
         return self.producers.awaits_gaps and bool(self.replay_gaps)
 
     def damage_in(self, gap: ReplayGap) -> list[DamagedRange]:
-        """Return the known damage in a gap. There is none before a verification has found it, and after its repair."""
+        """Return the known damaged ranges that overlap a replay gap.
+
+        The result is empty both before a verification has located the damage and after the damage has been repaired.
+        """
         return [
             damaged
             for _, damaged in self.damage
@@ -479,7 +525,11 @@ class Log:
             self.watcher.damage_changed(self)
 
     def note_consumed(self, offset: int) -> None:
-        """Record that a consumer is sent the records from `offset` on. If it keeps needing them, they may be damaged."""
+        """Record that a consumer is sent the records from `offset` on.
+
+        A consumer that receives a damaged batch fetches the same offset again. The watcher is therefore told of every
+        read that does not begin after all earlier ones.
+        """
         if offset > self._furthest_consumed:
             self._furthest_consumed = offset
         else:
@@ -630,8 +680,9 @@ class Log:
     def append_follower(self, batches: memoryview, leader_epoch: int = -1, gaps_below: int = LONG_MAX) -> int:
         """Append batches with the offsets and epochs that the leader assigned, and return the last offset.
 
-        The checksum covers neither field. No batch may therefore exceed the current `leader_epoch`, if that is given, or
-        skip offsets above `gaps_below`.
+        A batch's checksum covers neither its offset nor its epoch, so both are checked for plausibility. The epoch must not
+        decrease or exceed `leader_epoch`, the leader's current epoch; -1 disables this check. A batch may skip offsets only
+        if it begins at or below `gaps_below`, which by default allows all gaps.
 
         An incomplete last batch is ignored. Returns -1 if there was no complete batch. Raises KafkaError with
         CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE (a batch starts below the log end) or KAFKA_STORAGE_ERROR.
@@ -654,6 +705,7 @@ class Log:
         return self.end_offset - 1
 
     def _stage_follower(self, batches: memoryview, leader_epoch: int, gaps_below: int) -> None:
+        """Check and stage a leader's batches, and record their epochs and producers. The caller rolls back on an error."""
         roll_timestamp = self.active.roll_timestamp
         for position, header in iter_batches(batches):
             base_offset, length, epoch, magic, crc, _, delta, _, timestamp, producer_id, _, _, _ = header
@@ -719,7 +771,8 @@ class Log:
             self._undo(DiskError(errno.EBADMSG, str(error)))
         self._staged_bytes = 0
         self._active_dirty = True
-        # An upload needs the producer state at the end of the sealed segment, and would replay the segment without it.
+        # If the log rolled just before these batches, capture the producer state without them, which is the state at the
+        # end of the sealed segment. The upload of that segment needs it, and would otherwise replay the segment.
         snapshot_at_roll = None
         if self.active is not active and self.active.base_offset == self.end_offset:
             snapshot_at_roll = (self.end_offset, encode_snapshot(self.producers.settled_entries()))
@@ -740,6 +793,7 @@ class Log:
     def _undo(self, error: OSError) -> None:
         """Roll back a failed commit. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self._unstage()
+        # `commit` uses EBADMSG for a corrupt batch, which does not mean that the disk is failing or full.
         if self.keeper is not None and not self.failed and error.errno != errno.EBADMSG:
             self.keeper.write_failed(error)
         self._needs_roll_check = True
@@ -780,7 +834,7 @@ class Log:
                 size, last_offset, timestamp, self.now_ms, group_bytes
             ):
                 if group:
-                    self._append_timed(group, group_bytes)
+                    self._append_and_record_time(group, group_bytes)
                     group = []
                     group_bytes = 0
                 # Without a spare file the roll must wait, and the remaining batches go to the active segment.
@@ -791,11 +845,11 @@ class Log:
             _, _, group_last_offset, _, _ = group[-1]
             if not self.active.can_hold(group_last_offset, group_bytes):
                 raise DiskError(errno.EAGAIN, "there is no file for the next segment yet", self.directory)
-        self._append_timed(group, group_bytes)
+        self._append_and_record_time(group, group_bytes)
         self.active.update_roll_limits()
         self._needs_roll_check = is_roll_late
 
-    def _append_timed(self, batches: list[Batch], byte_count: int) -> None:
+    def _append_and_record_time(self, batches: list[Batch], byte_count: int) -> None:
         """Append to the active segment and record the time if it is needed. Raises DiskError."""
         active = self.active
         was_empty = active.size == 0
@@ -810,9 +864,10 @@ class Log:
         self._needs_roll_check = True
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int = 0) -> int:
-        """Return the maximum time since the record at `offset` was appended, or 0 at the log end.
+        """Return an upper bound for the time since the record at `offset` was appended, or 0 at the log end.
 
-        If that is not known, for example in a log of an earlier version, the record was `unknown_ms` old when first seen.
+        The append time may be unknown, for example in a log that an earlier version wrote. The record is then assumed to
+        have been `unknown_ms` old when it was first seen.
         """
         return self.append_times.age_ms(offset, now_ms, unknown_ms) if offset < self.end_offset else 0
 
@@ -825,6 +880,7 @@ class Log:
         start = old.next_offset
         if last_offset - start > MAX_RELATIVE_OFFSET:
             start = base_offset
+        # The active segment already begins at that offset, so it is empty and can take the batch.
         if start == old.base_offset:
             return True
         segment = self._new_segment(start)
@@ -839,7 +895,7 @@ class Log:
                 return False
             segment.begin_in(spare)
             self._unnamed_bases.append(old.next_offset)
-            self.changes.after(partial(self._note_named, self._unnamed_bases))
+            self.changes.after(partial(self._on_spare_renamed, self._unnamed_bases))
         segment.follow(old)
         log_file, *indexes = old.seal()
         self._dirty_files.append(self.files.to_sync(log_file))
@@ -858,7 +914,7 @@ class Log:
             self.files, self.directory, base_offset, self._config, self.now_ms, changes=self.changes
         )
 
-    def _note_named(self, bases: list[int]) -> None:
+    def _on_spare_renamed(self, bases: list[int]) -> None:
         """Advance `written_end`, because the oldest spare in use has got its segment's name."""
         # After `reopen`, which replaces the list, an earlier rename no longer applies.
         if self.changes.error is None and bases is self._unnamed_bases:
@@ -992,12 +1048,20 @@ class Log:
         self.record_abort_counts()
 
     def record_abort_counts(self) -> None:
-        """Record the sizes of the transaction indexes, unless a replay gap may hide entries that the file still counts."""
+        """Record the sizes of the transaction indexes, unless a replay gap may hide entries that the file still counts.
+
+        Recovery compares the indexes with these sizes to detect lost entries. While there is a replay gap, the indexes
+        may be incomplete, and recording their sizes would erase that evidence.
+        """
         if not (self.is_offline_for_caller or self.replay_gaps):
             self.abort_counts.update(self.segments)
 
     def transaction_check(self) -> Callable[[], None]:
-        """Return a job that raises DiskError if an earlier step has failed to write a transaction index."""
+        """Return a job that raises DiskError if an earlier step has failed to write a transaction index.
+
+        Recovery trusts these indexes below a snapshot and after a clean close. The job runs before either is completed,
+        so that an index with missing entries is not trusted.
+        """
         indexes = [segment.transactions for segment in self.segments if segment.transactions is not None]
 
         def check() -> None:
@@ -1038,11 +1102,13 @@ class Log:
         available or the first batch does not fit. Raises KafkaError with OFFSET_OUT_OF_RANGE, or with CORRUPT_MESSAGE and
         the file position. Inside `with cold_reads:`, the range is in the page cache, or ColdRead is raised.
 
-        A read `to_send` in a response also returns None while file descriptors are short, because the client fetches again.
+        `to_send` means that the result goes into a response, which holds the file open until it is sent. Such a read also
+        returns None while file descriptors are short, which is harmless because the client fetches again.
         """
-        # Readers at the log end ask for the same offsets, so they can share the newest small read. Its tuple is indexed
-        # for speed: [0] first offset, [1] upper offset, [2] result, [3] tick. A result that has not read its bytes yet
-        # is shared only within its tick, because the page cache may have dropped them since.
+        # Readers at the log end request the same offsets, so they can share the newest small read. Its tuple is indexed
+        # for speed: [0] first offset, [1] upper offset, [2] result, [3] tick, which is the time of the read in units of
+        # about a second (see `cold_reads.py`). A result that has not read its bytes yet is shared only within its tick,
+        # because the page cache may have dropped them since.
         shared = self.active.shared_read
         if (
             shared is not None
@@ -1176,7 +1242,11 @@ class Log:
 
     @property
     def first_unstable_offset(self) -> int:
-        """First offset of the oldest transaction without a committed marker, or of an awaited gap; else `ALL_SETTLED`."""
+        """The offset at which `read_committed` consumers must stop, or `ALL_SETTLED` if no transaction holds them back.
+
+        It is the start of the oldest transaction that has no marker below the high watermark. A replay gap that awaits
+        repair counts too, because a transaction may begin in it.
+        """
         return self.producers.first_unstable_offset
 
     def has_aborted_transactions(self, offset: int) -> bool:
@@ -1199,7 +1269,8 @@ class Log:
         Complete for an `end` that is not beyond the last stable offset. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         for gap in self.replay_gaps:
-            # Repaired batches can be read before they are replayed.
+            # A transaction that was open at the gap may have its marker in the gap, so its outcome is unknown. Once the
+            # gap is repaired, its own batches become readable too, but their outcome is unknown until they are replayed.
             undecided_end = gap.first_offset if self.damage_in(gap) else gap.end_offset
             if max(start, gap.undecided_from) < min(end, undecided_end):
                 raise self._storage_error(
@@ -1241,7 +1312,7 @@ class Log:
             return
         try:
             self.boundaries.require_wanted_start()  # the new log end depends on it
-            self._lower_recovery_point(self._end_below(offset))
+            self._lower_recovery_point(self._end_after_truncation(offset))
             self._cut_segments(offset)
             self._finish_truncation()
             self.changes.block_appends()
@@ -1249,7 +1320,7 @@ class Log:
             self.fail(f"truncation to {offset} failed: {error}")
             self._raise_offline()
 
-    def _end_below(self, offset: int) -> int:
+    def _end_after_truncation(self, offset: int) -> int:
         """Return the log end offset that a truncation to `offset` will produce.
 
         This is the end of the last retained batch. It is lower than `offset` if `offset` lies inside a batch or in a gap
@@ -1302,7 +1373,8 @@ class Log:
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
         self.snapshots.remove_above(end)
-        # Recovery finds gaps below the newest snapshot when it rebuilds a transaction index. This replay would miss them.
+        # The replay below begins at the newest snapshot, so it cannot find the gaps before that snapshot. Recovery may
+        # have found such gaps when it rebuilt a transaction index, so carry them over.
         newest_snapshot = self.snapshots.offsets[-1] if self.snapshots.offsets else 0
         earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
         self._load_producers()
@@ -1465,7 +1537,10 @@ class Log:
         return True
 
     def sync(self) -> None:
-        """Add a step that makes all changes durable. Raises DiskError if inline."""
+        """Make all changes durable, in order with the log's other file changes, instead of through the flusher.
+
+        Normally this only queues a step. If `changes` is inline, the sync runs now, and a failure raises DiskError.
+        """
         work = self._begin_full_sync()
         if work is None:
             return
@@ -1619,12 +1694,13 @@ class SyncWork:
         self.log = log
         self.files = files
         self.small_files = small_files
+        """The path and the new contents of each file that is replaced as a whole. Only the leader epochs are stored so."""
         self.directories = directories
         self.end_offset = log.end_offset
         self.round = log.sync_round
-        """`end_offset` becomes the synced end only if the log is still in this round."""
+        """The log's `sync_round` at the capture. If a truncation changes that, `end_offset` is obsolete and is ignored."""
         self.after_step = log.changes.needed_for_sync
-        """The step that must run first, such as the rename of a spare."""
+        """The step of `Log.changes` that must run before this sync, such as the rename of a spare."""
         self.is_step = False
         """Whether the sync is itself a step of the log, instead of a job of the flusher."""
         self.error: OSError | None = None

@@ -1,5 +1,9 @@
 """Searches segments by timestamp: for the first record at or after a time, and for the largest timestamp.
 
+`Log` uses these searches to serve ListOffsets. A search first finds the right batch from the time indexes and the batch
+headers, and then has `inspection.py` find the record inside that batch. Throughout this module, `floor` is the lowest
+offset that is still of interest, and `upper_offset` is the first offset that the client may not see.
+
 A search may scan millions of batch headers on the event loop, so it runs in steps. Each step scans at most
 `_HEADERS_PER_STEP` headers and returns the offset at which to resume. Between steps the log may roll, be truncated or lose
 old segments. An offset stays meaningful through these changes, so each step receives the current segments and carries over
@@ -31,8 +35,13 @@ OffsetAt = tuple[int, int, int]
 
 _Result = TypeVar("_Result")
 _HEADERS_PER_STEP = 2_000
+"""The most batch headers that a step scans before other clients get a turn on the event loop."""
 _BYTES_PER_STEP = 1 << 20
-"""A cold read makes a step start again, so a step covers only this much of a segment."""
+"""The most bytes of a segment that a step passes over.
+
+A step that needs data outside the page cache is abandoned and repeated after a thread has loaded the data (see
+`cold_reads.py`). This limit keeps the repeated work small.
+"""
 
 
 class SearchedLog(Protocol):
@@ -86,7 +95,7 @@ async def find_first_record(log: SearchedLog, timestamp_ms: int, upper_offset: i
 
     def run_step() -> tuple[BatchAt | None, int]:
         floor = max(resume_offset, log.start_offset)
-        return _batch_from_time(log.segments[log.segment_of(floor) :], timestamp_ms, floor, upper_offset)
+        return _scan_for_first_batch(log.segments[log.segment_of(floor) :], timestamp_ms, floor, upper_offset)
 
     while True:
         batch, searched_end = await log.when_cached(run_step)
@@ -112,7 +121,7 @@ async def find_latest_record(log: SearchedLog, upper_offset: int) -> OffsetAt | 
 
     def run_step() -> tuple[BatchAt | None, int]:
         segments = log.segments[log.segment_of(resume_offset) :]
-        return _latest_batch(segments, best, resume_offset, log.start_offset, upper_offset)
+        return _scan_for_latest_batch(segments, best, resume_offset, log.start_offset, upper_offset)
 
     while resume_offset < upper_offset:
         best, resume_offset = await log.when_cached(run_step)
@@ -130,10 +139,13 @@ async def find_latest_record(log: SearchedLog, upper_offset: int) -> OffsetAt | 
     return record
 
 
-def _batch_from_time(
+def _scan_for_first_batch(
     segments: Iterable[Segment], timestamp_ms: int, floor: int, upper_offset: int
 ) -> tuple[BatchAt | None, int]:
     """Run one step. Return the first batch whose maximum timestamp reaches `timestamp_ms`, and the offset to resume at.
+
+    The batch is None if this step has found none. The search is then over if the returned offset is `upper_offset` or
+    higher, and otherwise the step has only reached its limit.
 
     The first of `segments` must contain `floor`. The search stops at `upper_offset`. Raises CorruptBatch.
     """
@@ -157,10 +169,13 @@ def _batch_from_time(
     return None, upper_offset
 
 
-def _latest_batch(
+def _scan_for_latest_batch(
     segments: Iterable[Segment], best: BatchAt | None, floor: int, start_offset: int, upper_offset: int
 ) -> tuple[BatchAt | None, int]:
     """Run one step. Return the batch with the largest timestamp so far, and the offset to resume at.
+
+    `best` is the result of the earlier steps, or None. The search is over when the returned offset reaches
+    `upper_offset`.
 
     The first of `segments` must contain `floor`. `start_offset` is the log start. Raises CorruptBatch.
     """
@@ -174,20 +189,22 @@ def _latest_batch(
         if start_offset <= segment.max_timestamp_offset < upper_offset:
             # The segment's latest batch lies within the searched range, so its other batches need no scan.
             position = segment.position_of(segment.max_timestamp_offset)
-            best = _later(segment, position, segment.header_at(position), best)
+            best = _batch_with_later_time(segment, position, segment.header_at(position), best)
             continue
         start = segment.position_of(floor)
         for position, header in segment.headers(start):
             if header.base_offset >= upper_offset:
                 return best, upper_offset
-            best = _later(segment, position, header, best)
+            best = _batch_with_later_time(segment, position, header, best)
             scanned_headers += 1
             if scanned_headers == _HEADERS_PER_STEP or position - start >= _BYTES_PER_STEP:
                 return best, header.next_offset
     return best, upper_offset
 
 
-def _later(segment: Segment, position: int, header: BatchHeader, best: BatchAt | None) -> BatchAt:
+def _batch_with_later_time(
+    segment: Segment, position: int, header: BatchHeader, best: BatchAt | None
+) -> BatchAt:
     """Return the batch at `position` if its timestamp is larger than that of `best`, and otherwise `best`."""
     if best is not None and header.max_timestamp <= best.header.max_timestamp:
         return best

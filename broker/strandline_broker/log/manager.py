@@ -7,8 +7,14 @@ a clean shutdown and the next start.
 A topic name can be reused, a topic id cannot, so a directory belongs to the topic id that is recorded in it. The log of a
 deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, and is deleted only when its id is purged.
 
-A log is *lost* if it ends below its recovery point, or if its directory is missing. The checkpoint keeps that recovery
-point until `forget_losses`, so every start finds the loss again until the cluster store has it (design section 11.2).
+A log's *recovery point* is the offset up to which it is known to be durable. A log is *lost* if it ends below that offset
+or if its directory is missing, for example because the volume was replaced. The cluster must learn of this, because the
+replica no longer has records that it acknowledged. The checkpoint therefore keeps the old recovery point, and every start
+finds the loss again, until the caller has recorded the loss in the cluster store and calls `forget_losses`.
+
+Checkpoint entries are keyed by name, not by topic id. A new log that inherited the entries of a deleted one would appear
+lost or start at a wrong offset. Much of this module therefore ensures that old entries are durably gone before a name is
+used again. `names.py` describes the directory names, and design section 11.2 describes lost logs.
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
 call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
@@ -87,7 +93,11 @@ class NewLog:
 
 
 class LogManager:
-    """The logs by (topic, partition). `offline` maps the logs that could not be opened to the reason."""
+    """Owns the logs of one data directory, each identified by the key (topic, partition).
+
+    A log is either open and in `logs`, or closed by `set_aside` with its data kept, or in `offline` because it could not
+    be opened.
+    """
 
     def __init__(
         self,
@@ -107,21 +117,25 @@ class LogManager:
         self._clock = clock
         self.problems = Problems(clock.now_ms)
         """The broker's problems. The logs are its first component, so the registry is created here."""
+        # The wall clock minus the monotonic clock. `follow_clock` detects a step of the wall clock by a change in this.
         self._clock_offset_ms = self._read_clock_offset_ms()
         self._root = root
         self._files = FileCache(disk, max_open_files, whole_disk=True)
         self.cold_reads = self._files.cold_reads
         self._producer_expiration_ms = producer_expiration_ms
         self._in_background = in_background or (lambda job: job())
+        # The next three hold the last known offsets of each log. For an open log, the `Log` object has the current
+        # recovery point and log start.
         self._recovery_points: dict[TopicPartition, int] = {}
         self._starts: dict[TopicPartition, int] = {}
         self._high_watermarks: dict[TopicPartition, int] = {}
         # The known content of each checkpoint file, by its name.
         self._written: dict[str, Mapping[TopicPartition, int]] = {}
+        # The topic id in each log's directory, whether or not the log is open.
         self._topic_ids: dict[TopicPartition, UUID] = {}
         # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
-        self._unique_ids = 0
+        self._unique_id_count = 0
         # The topic id of each `-diverged` directory.
         self._diverged: dict[str, UUID] = {}
         self.lost: dict[TopicPartition, int] = {}
@@ -130,8 +144,11 @@ class LogManager:
         """The lost logs that have no directory, and so no topic id, until `recreate_missing`."""
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
+        """The reason why each of these logs could not be opened."""
         self.cleaned: dict[TopicPartition, int] = {}
-        """The first dirty offset of each log that has been cleaned."""
+        """For each log that has been compacted, the offset at which its *dirty* part, the part not yet compacted,
+        begins.
+        """
         # Logs that `create` has created and that have not been opened yet. They need no recovery.
         self._fresh: set[TopicPartition] = set()
         # Closed logs whose close failed. The next start must recover them, so the shutdown cannot be clean.
@@ -154,12 +171,21 @@ class LogManager:
         """Returns the time that does not count towards the age of a log's records. A full disk ignores it."""
         self.spares = Spares(disk, root)
         self.checkpoint_lock = threading.Lock()
+        """Serializes the writes of the checkpoint files, and guards the two counters below."""
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
         self._names_lock = threading.Lock()
         self.checkpoint_round = 0
-        """Incremented whenever a log stores a recovery point, which earlier `Checkpoint`s must not overwrite."""
+        """Counts the calls of `store_recovery_point`.
+
+        A `Checkpoint` is captured first and written later. If this number has changed in between, its recovery points
+        may be too high, so it does not write them.
+        """
         self.names_round = 0
-        """Incremented whenever a log gives up its name or its recorded offsets."""
+        """Counts the times that logs were renamed or deleted, or that their losses were forgotten.
+
+        If this number has changed since a `Checkpoint` was captured, its keys may belong to other logs, so it writes
+        nothing.
+        """
 
     def _path(self, name: str) -> str:
         return f"{self._root}/{name}" if self._root else name
@@ -190,8 +216,10 @@ class LogManager:
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
         self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
         self.spares.remove_all()
-        # A killed process may have left unsynced names in any directory. On the system disk, as with `strandline dev`,
-        # one sync for all would also flush the logs of the brokers that are taking over, and stall their appends.
+        # A killed process may have left unsynced entries in any directory. With many logs, one sync of the whole file
+        # system is faster than one sync per directory. That is avoided on the system disk, which several brokers may
+        # share, as with `strandline dev`. It would also flush the logs of the brokers that are taking over, and stall
+        # their appends.
         names_synced = (
             not self.clean_start
             and len(present) >= SYNC_TOGETHER_FROM_LOGS
@@ -225,6 +253,7 @@ class LogManager:
         self.missing = set(self.lost)
 
     def _note_diverged(self, name: str) -> None:
+        """Remember the topic id of a `-diverged` directory, so that `purge` deletes the directory with its topic."""
         try:
             topic_id = self._read_topic_id(self._path(name))
             if topic_id is not None:
@@ -233,6 +262,7 @@ class LogManager:
             logger.warning("%s will not be purged with its topic: %s", name, error)
 
     def _consume_clean_shutdown_marker(self) -> bool:
+        """Return whether the last shutdown was clean, and durably remove the file that says so."""
         path = self._path(CLEAN_SHUTDOWN)
         clean = self._disk.exists(path)
         if clean:
@@ -247,7 +277,7 @@ class LogManager:
         try:
             offsets = read_offsets(self._disk, self._path(name))
             if name == LOG_STARTS:
-                offsets = self._checked_starts(offsets)
+                offsets = self._limit_unchecked_starts(offsets)
             kept = {key: offset for key, offset in offsets.items() if key in present}
             if len(kept) < len(offsets) or (name == RECOVERY_POINTS and self.lost):
                 # Rewrite the file now. Otherwise a crash before the next checkpoint could apply it to a new log.
@@ -257,8 +287,13 @@ class LogManager:
             logger.warning("ignoring a corrupt checkpoint file: %s", error)
             return {}
 
-    def _checked_starts(self, starts: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
-        """Limit the offsets of a checkpoint without a checksum to those in each log's own file, which is written first."""
+    def _limit_unchecked_starts(self, starts: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
+        """Return the checkpointed log starts, lowered where they cannot be trusted.
+
+        A checkpoint without a checksum may be damaged unnoticed, and a log start that is too high deletes records. Each
+        log writes its start to its own file before the checkpoint gets it, so that file gives an upper limit. A log
+        whose file cannot be read is omitted.
+        """
         if not starts or has_checksum(self._disk.read_bytes(self._path(LOG_STARTS))):
             return starts
         checked = {}
@@ -271,6 +306,7 @@ class LogManager:
     def _open(
         self, key: TopicPartition, config: LogConfig, *, clean: bool, names_synced: bool = False
     ) -> Log:
+        """Open or create a log, record whether it is lost, connect it to this manager and add it to `logs`."""
         directory = self._path(log_directory(*key))
         topic_id = self._read_topic_id(directory)
         if topic_id is not None:
@@ -326,12 +362,16 @@ class LogManager:
     # -- lost and diverged logs ------------------------------------------------------------------------------
 
     def recreate_missing(self, topic_ids: Mapping[TopicPartition, UUID]) -> None:
-        """Give each `missing` log in `topic_ids` an empty directory, and forget the others. Blocks. Raises DiskError."""
+        """Decide what becomes of the logs in `missing`. Blocks. Raises DiskError.
+
+        `topic_ids` has the partitions that this broker should have. Each missing log among them gets an empty directory
+        and stays in `lost`. The other missing logs, and those that were only renamed, are no longer treated as lost.
+        """
         for key in sorted(self.missing):
             if key in topic_ids and not self._was_renamed(key, topic_ids[key]):
                 logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
                 self._recreate(key, topic_ids[key])
-        self.forget_losses(tuple(self.missing))
+        self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
 
     def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
         """Return whether a missing log is in another directory, because a crash came before the next checkpoint."""
@@ -351,6 +391,7 @@ class LogManager:
         return False
 
     def _recreate(self, key: TopicPartition, topic_id: UUID) -> None:
+        """Create an empty directory with the topic id for a missing log. The log stays in `lost`."""
         self._rewrite_stale_checkpoints()
         directory = self._path(log_directory(*key))
         self._names_dirty = True
@@ -373,6 +414,9 @@ class LogManager:
 
     def move_diverged(self, topic_id: UUID, partition: int) -> str | None:
         """Move a log to a `-diverged` directory, and leave an empty, lost log in its place. Blocks. Raises DiskError.
+
+        A log has *diverged* if it has committed records that its partition has lost. The directory preserves those
+        records until the topic is purged, while the replica starts again from an empty log.
 
         Returns the name of the directory, or None if this broker has no such log. No partition may be using the log.
         """
@@ -477,6 +521,7 @@ class LogManager:
         if owner_id is not None:
             self._move_aside(key, owner_id)
 
+        # The visible name may have belonged to another topic, whose checkpoint entries must be gone before its reuse.
         if not hidden:
             self._rewrite_stale_checkpoints()
         is_free = not self._disk.exists(directory)
@@ -521,6 +566,7 @@ class LogManager:
             return absent
 
     def _write_new(self, new: Sequence[NewLog], directories: Sequence[str]) -> None:
+        """Create the initial files of each log in its entry of `directories`, and make them durable."""
         files = []
         for log, directory in zip(new, directories, strict=True):
             contents = {
@@ -603,7 +649,9 @@ class LogManager:
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
         """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).
 
-        The log must not be reopened, renamed or deleted until its steps have finished.
+        The log's offsets and last epoch are remembered for the checkpoints and for `copies`. `high_watermark`, if given,
+        replaces the remembered one. The close continues in the log's queue of file changes (`Log.changes`), and the log
+        must not be reopened, renamed or deleted until that queue is empty.
         """
         key = (topic, partition)
         log = self.logs.get(key)
@@ -699,8 +747,8 @@ class LogManager:
         return new_name
 
     def _next_unique_id(self) -> str:
-        self._unique_ids += 1
-        return f"{self._clock.now_ms():016x}{self._unique_ids:016x}"
+        self._unique_id_count += 1
+        return f"{self._clock.now_ms():016x}{self._unique_id_count:016x}"
 
     def _forget(self, keys: list[TopicPartition]) -> None:
         """Remove these logs from all checkpoints.
@@ -755,8 +803,9 @@ class LogManager:
     ) -> list[Log]:
         """Apply retention, roll old segments and expire idle producers. Return the logs that need a sync.
 
-        Call it every `log.retention.check.interval.ms`. A log that fails is reported and skipped. `logs` restricts the call
-        to a subset, which is useful because each rolled log holds its files until it is synced.
+        Call it every `log.retention.check.interval.ms`. A log that fails is reported and skipped. By default the call
+        covers all open logs. Each rolled log holds its files open until it is synced, so a caller with many logs should
+        pass them in portions as `logs`, and sync in between.
         """
         unsynced: list[Log] = []
         if logs is None:
@@ -793,6 +842,9 @@ class LogManager:
 
     def follow_clock(self) -> None:
         """Keep the age of records if the wall clock was set back since the last call.
+
+        A record's age is the wall clock minus its recorded append time. After a step back, records would look younger,
+        so the append times are moved back by the same amount.
 
         A step forward is ignored, because the machine may have been suspended. At worst, segments are sealed early.
         """
@@ -890,7 +942,11 @@ class LogManager:
         self.on_write_failed(error)
 
     def note_cleaned(self, key: TopicPartition, log: Log, offset: int, sync_round: int) -> None:
-        """Checkpoint `offset` as cleaned, unless `log` was closed or truncated since `sync_round`. Raises DiskError."""
+        """Checkpoint `offset` as cleaned, unless `log` was closed or truncated since `sync_round`. Raises DiskError.
+
+        `sync_round` is the value of `Log.sync_round` when the compaction began. A truncation changes that value, and the
+        records below `offset` may then be new ones that were never compacted.
+        """
         with self.checkpoint_lock:
             if self.logs.get(key) is log and not log.failed and log.sync_round == sync_round:
                 self._set_cleaned(key, offset)
@@ -921,6 +977,7 @@ class LogManager:
             return all_clean
 
     def _close_together(self, logs: Sequence[Log]) -> bool:
+        """Close many logs with one shared sync of the file system, and return whether all closed cleanly."""
         works = []
         for log in logs:
             try:
@@ -935,6 +992,7 @@ class LogManager:
             work.log.finish_sync(work)
         clean = not any(log.failed for log in logs)
         for log in logs:
+            # The work of a clean close is already done, so this only releases the files.
             log.close(clean=False)
         return clean
 

@@ -1,13 +1,23 @@
-"""The leader's validation and conversion of the batches that a mirror copies (design section 6.8). This module does no I/O.
+"""Validates the batches that a mirror copies from another cluster, and converts them for this log. It does no I/O.
 
-The caller of AppendMirrored is an ordinary client, so the limits of `log.validate` apply. The rules for producers do not:
-a source's batch may be a marker, may have lost records to compaction, and keeps its timestamps and its codec.
+A mirror's *copier* fetches batches from a partition of the *source* cluster and sends them to this partition's leader
+with AppendMirrored. The batches keep their offsets. The handler of that request uses this module as follows:
 
-Empty batches fill the gaps between the source's batches. Recovery, verification and followers take a gap for damage unless
-this log's own compaction explains it, and a log without gaps needs no exception from that rule.
+- `validate_batches` checks the headers, and moves the producer ids into a range that local producers do not use.
+- `validate_records` checks the records inside the batches, if the cleaner will have to read them.
+- `check_open_transactions` limits the producer state that the batches create.
+- `join_batches` returns the bytes to append.
 
-kafka-go panics at two consecutive empty batches, so one filler replaces a gap together with the source's empty batches
-next to it. Those only preserve the state of producers, which never write to this log.
+The copier is an ordinary client, so the limits of `log.validate` apply. The rules for producers do not, because a
+source's batch may be a transaction marker, may have lost records to compaction, and keeps its timestamps and its codec.
+
+The source may have gaps between its batches. Recovery, verification and followers treat a gap as damage unless this
+log's own compaction explains it, so each gap is covered with a *filler*, a batch without records. For example, between
+source batches with the offsets 0-9 and 50-59, this log gets a filler with the offsets 10-49.
+
+The client library kafka-go panics at two consecutive empty batches, so one filler replaces a gap together with the
+source's empty batches next to it. Those only preserve the state of producers, which never write to this log. See design
+section 6.8.
 """
 
 from __future__ import annotations
@@ -46,8 +56,9 @@ if TYPE_CHECKING:
     from strandline_broker.wire.batch import BatchHeader
 
 MAX_OFFSET: Final = 1 << 62
+"""The highest base offset that is accepted. It leaves half of the 64-bit range for later records."""
 MAX_GAP: Final = 1 << 44
-"""Most offsets that a batch may skip. Every 2**31 of them cost a segment."""
+"""The most offsets that a batch may skip. A segment spans at most 2**31 offsets, so a large gap creates many segments."""
 MAX_APPEND_OFFSETS: Final = 16 * FILLER_OFFSETS
 """Most offsets that one append adds to a log, which limits the segments that it creates."""
 MAX_BATCHES: Final = 500
@@ -55,6 +66,7 @@ MAX_BATCHES: Final = 500
 MAX_OPEN_TRANSACTIONS: Final = 10_000
 """Limit for one partition. No coordinator limits copied transactions, and their producers cannot be evicted."""
 _MAX_CONTROL_BYTES: Final = 1 << 10
+"""The size limit of a control batch. A real one holds a single marker and is much smaller."""
 _PRODUCER_ID: Final = struct.Struct(">q")
 
 
@@ -66,7 +78,12 @@ class MirroredBatch(NamedTuple):
 
 
 def validate_batches(records: memoryview, first_offset: int, config: LogConfig) -> list[MirroredBatch]:
-    """Validate the first `MAX_BATCHES` batches, and set `MIRRORED_PRODUCER_BIT` in place. Raises KafkaError."""
+    """Validate up to `MAX_BATCHES` batches from the start of `records`, and return them. Raises KafkaError.
+
+    No batch may begin below `first_offset`. The caller passes the bytes after the returned batches to another call.
+    `records` is changed in place: each producer id gets `MIRRORED_PRODUCER_BIT`, so that it cannot collide with the id
+    of a local producer, and the checksum is updated.
+    """
     batches: list[MirroredBatch] = []
     position, next_offset = 0, first_offset
     while position < len(records) and len(batches) < MAX_BATCHES:
@@ -87,7 +104,8 @@ def validate_batches(records: memoryview, first_offset: int, config: LogConfig) 
         batches.append(MirroredBatch(header, data))
         position, next_offset = position + header.size, header.next_offset
     if position < len(records) and any(header.record_count for header, _ in batches):
-        # The next call returns the trailing empty batches, together with the gap that may follow them.
+        # More batches follow, possibly after a gap. Leave the trailing empty batches to the next call, so that one filler
+        # can replace both them and that gap.
         while not batches[-1].header.record_count:
             batches.pop()
     return batches
@@ -133,7 +151,10 @@ def _check_marker(header: BatchHeader, data: memoryview) -> None:
 
 
 def validate_records(batches: Sequence[MirroredBatch], config: LogConfig) -> Sequence[MirroredBatch]:
-    """Validate the records that the cleaner will read, for one turn in the inspection thread. Return the other batches.
+    """Check that the cleaner will be able to read the records of the first batches, and return the unchecked batches.
+
+    One call scans roughly `MAX_INLINE_BYTES`, so that other connections get their turn in the inspection thread. The
+    caller repeats the call with the result until that is empty.
 
     A record may lack a key, because the source may have stored it before the topic became compacted. Raises KafkaError.
     """
@@ -170,7 +191,11 @@ def check_open_transactions(log: Log, batches: Iterable[MirroredBatch]) -> None:
 
 
 def has_no_copied_batch(log: Log) -> bool:
-    """Return whether the log ends at 0, or has only the first empty batches of a long way to the source's log start."""
+    """Return whether the copy has yet to begin, in which case it may begin wherever the source's log starts.
+
+    The log need not be empty. If the source starts at a very high offset, several appends of fillers are needed to get
+    there, and the copier may have been interrupted. Such a log consists of full-length fillers, each only a header.
+    """
     fillers, rest = divmod(log.end_offset, FILLER_OFFSETS)
     return rest == 0 and log.size_bytes <= fillers * HEADER_SIZE
 
@@ -178,7 +203,11 @@ def has_no_copied_batch(log: Log) -> bool:
 def join_batches(
     batches: Sequence[MirroredBatch], first_offset: int, end_offset: int, leader_epoch: int
 ) -> memoryview:
-    """Return a log without gaps from `first_offset` to `end_offset`, or its first `MAX_APPEND_OFFSETS` offsets."""
+    """Return the bytes to append: `batches`, and fillers for all other offsets in `[first_offset, end_offset)`.
+
+    Each batch gets `leader_epoch`, in place. The result stops after about `MAX_APPEND_OFFSETS` offsets, so the caller
+    must check the log end after the append and continue from there.
+    """
     parts: list[bytes | memoryview] = []
     limit_offset, next_offset = first_offset + MAX_APPEND_OFFSETS, first_offset
     empty_batches: list[MirroredBatch] = []  # the source's empty batches from `next_offset` on

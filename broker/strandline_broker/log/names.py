@@ -1,5 +1,19 @@
 """The names of log files and directories. They match Kafka's, except where marked as Strandline's own.
 
+A data directory has one directory per log, whose name shows the log's state:
+
+| directory | meaning |
+|---|---|
+| `orders-3` | the log of partition 3 of the topic "orders" |
+| `orders-3.<topic id>-stray` | a *hidden* log: its topic was deleted, but its data is kept until the topic is purged |
+| `orders-3.<unique id>-diverged` | a log with committed records that its partition has lost |
+| `orders-3.<unique id>-delete` | a directory that is being removed |
+
+The broker identifies a log by the *key* (topic, partition). A new topic may reuse the name of a deleted one, so a hidden
+log has a different key, in which "+" and the whole directory name take the place of the topic.
+
+Inside a log's directory, a segment's files are named after its first offset, such as `00000000000000000100.log`.
+
 Source: Kafka `LogFileUtils`, `LocalLog.parseTopicPartitionName`.
 """
 
@@ -16,6 +30,8 @@ INDEX_SUFFIX = ".index"
 TIME_INDEX_SUFFIX = ".timeindex"
 TXN_INDEX_SUFFIX = ".txnindex"
 SNAPSHOT_SUFFIX = ".snapshot"
+# The next four suffixes are added to a complete file name. They mark a file that awaits removal, the cleaner's unfinished
+# output, its finished output that is about to replace segments, and a file that is still being written.
 DELETED_SUFFIX = ".deleted"
 CLEANED_SUFFIX = ".cleaned"
 SWAP_SUFFIX = ".swap"

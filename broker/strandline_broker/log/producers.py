@@ -1,5 +1,8 @@
 """The state of a log's idempotent producers, which prevents a retried batch from being written twice.
 
+A producer that gets no response sends its batch again. To make that recognizable, it numbers its records with consecutive
+*sequences*. Its *epoch* rises when the producer restarts or resets its sequences, which fences its older requests.
+
 The log keeps each producer's epoch and last five batches. A leader validates client batches against this state (Kafka's
 `ProducerAppendInfo`). Batches from replication or recovery are recorded without validation.
 
@@ -15,7 +18,10 @@ The log keeps each producer's epoch and last five batches. A leader validates cl
 
 Entries are immutable tuples, so a failed write can restore the previous ones.
 
-A transactional batch is accepted only if its transaction is open in this log, or if the coordinator has just confirmed that
+A transaction is *open* in this log from its first batch until its *marker*, the control batch with which the transaction
+coordinator commits or aborts it. The transaction is *settled* once that marker is below the high watermark.
+
+A transactional batch is accepted only if its transaction is open, or if the coordinator has just confirmed that
 the partition belongs to the transaction. `verify` starts this verification. A marker that arrives before the batch cancels
 the verification and the batch is rejected, because the confirmation may refer to the finished transaction (KIP-890).
 Markers are validated too:
@@ -26,6 +32,9 @@ Markers are validated too:
 | with an older producer epoch | INVALID_PRODUCER_EPOCH |
 | version 2, with the epoch of the open transaction | INVALID_PRODUCER_EPOCH, because it ends the previous transaction |
 | any other, even without an open transaction | accepted |
+
+After a restart or a truncation, the state is rebuilt by a *replay*, which reads the log's batches in order. A damaged range
+that a replay must skip is a *gap*. A gap is *awaited* while `read_committed` consumers are held back for its repair.
 
 Snapshots save recovery from replaying the whole log. `<offset, 20 digits>.snapshot` holds the state below that offset, and
 only the batches after the newest snapshot are replayed. The format is Kafka's (`ProducerSnapshot.json`, version 1, not
@@ -84,8 +93,10 @@ logger = logging.getLogger(__name__)
 _new = tuple.__new__
 """Creates a named tuple without a call to Python code."""
 BATCHES_KEPT = 5
+"""An idempotent producer has at most five requests in flight, so a retry repeats one of its last five batches."""
 DEFAULT_EXPIRATION_MS = 24 * 60 * 60 * 1000
 DEFAULT_MAX_PRODUCERS = 100_000
+"""Limit for one log. See `ProducerState` for which producers are evicted beyond it."""
 MAX_ALL_PRODUCERS = 1_000_000
 """Limit across all logs of a broker. Each producer needs 400 to 1,100 bytes."""
 MAX_VERIFICATIONS = 10_000
@@ -165,7 +176,10 @@ IS_OPEN = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
 
 
 class ProducerState:
-    """The producers of one log. Changes can be rolled back with `undo` until `settle` is called.
+    """The producers of one log.
+
+    The log records a batch here before it writes the batch. It then calls `settle` if the write has succeeded, or `undo` if
+    it has failed. `settle` is unrelated to `settle_transactions`, which follows the high watermark.
 
     `expiration_ms` is `producer.id.expiration.ms`. Beyond `max_producers`, producers are evicted as if they had expired.
     Producers with a single batch are evicted first, the oldest first, so a flood of fake producer ids does not evict the
@@ -204,8 +218,9 @@ class ProducerState:
         """The ranges whose batches this state lacks, in order."""
         # The first offset of the oldest gap whose repair is awaited, or `ALL_SETTLED`. A transaction may begin there.
         self._awaited_from = ALL_SETTLED
-        # Most logs never have a transaction.
+        # Created with the first transaction, because most logs never have one.
         self._transactions: Transactions | None = None
+        # The pending verification of each producer id, oldest first.
         self._verifying: OrderedDict[int, Verification] = OrderedDict()
 
     def __len__(self) -> int:
@@ -294,6 +309,7 @@ class ProducerState:
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET and entry.epoch == epoch:
             return
+        # A marker removes the producer's verification, so a different object or none means that this one is obsolete.
         if self._verifying.get(producer_id) is not verification or verification.epoch != epoch:
             raise KafkaError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
@@ -331,7 +347,9 @@ class ProducerState:
                 f"producer {producer_id}: coordinator epoch {coordinator_epoch} is older than "
                 f"{entry.coordinator_epoch}, the last seen",
             )
-        # A retried version 2 marker also matches the current epoch, but finds no open transaction.
+        # In version 2, the coordinator bumps the epoch for each marker. A marker with the epoch of the open transaction
+        # therefore belongs to the previous transaction. A retried marker also has the current epoch, but it is accepted,
+        # because it finds no open transaction.
         is_late = transaction_version >= 2 and epoch == entry.epoch and entry.txn_first_offset != NO_OFFSET
         if epoch < entry.epoch or is_late:
             raise KafkaError(
@@ -340,6 +358,7 @@ class ProducerState:
             )
 
     def _begin(self, producer_id: int, first_offset: int) -> None:
+        """Record that a producer's transaction begins at `first_offset`, which holds back `read_committed` consumers."""
         if self._transactions is None:
             self._transactions = Transactions()
         self._transactions.begin(producer_id, first_offset)
@@ -412,6 +431,7 @@ class ProducerState:
                     "partition_producers",
                     f"a partition has {len(self._entries)} idempotent producers; {_EVICTION_WARNING}",
                 )
+                # Evict an eighth at once, because each eviction sorts all producers.
                 self.evict(max(1, self.max_producers // 8))
             return
         txn_first_offset = entry.txn_first_offset
@@ -482,7 +502,10 @@ class ProducerState:
         return self._awaited_from != ALL_SETTLED
 
     def give_up_gaps(self) -> None:
-        """Stop waiting for the current gaps. The state stays incomplete."""
+        """Stop holding back `read_committed` consumers for the repair of the current gaps.
+
+        The gaps stay in `replay_gaps`, because the state still lacks their batches.
+        """
         self._awaited_from = ALL_SETTLED
         self._update_unstable_offset()
 
@@ -506,7 +529,7 @@ class ProducerState:
         self._update_unstable_offset()
 
     def settled_entries(self) -> list[ProducerEntry]:
-        """Return the entries as `undo` would leave them."""
+        """Return the entries as they were at the last `settle`, without the effects of batches that are still staged."""
         return [entry for entry in (self._entries | self._undo).values() if entry is not None]
 
     def settle(self) -> None:
@@ -597,6 +620,7 @@ def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) 
 
 
 SNAPSHOTS_KEPT = 16
+"""The number of snapshots that a log keeps. With that many, older ones may have been deleted."""
 
 
 def snapshot_path(directory: str, offset: int) -> str:
@@ -636,8 +660,9 @@ def load_producers(
             logger.warning("%s/%d: dropping the producer snapshot: %s", directory, offset, error)
             remove_snapshot(candidates.pop())
             continue
-        # A snapshot does not record which markers are above the high watermark. Their transactions are not settled yet, so
-        # replay from an earlier snapshot.
+        # A snapshot shows a transaction with a marker as finished, even if the marker is above the high watermark and
+        # consumers must still wait for it. Only a replay of the marker restores that. So if the snapshot is above the high
+        # watermark and any of its producers has had a marker, start from an earlier one.
         may_hide_unsettled = offset > producers.committed_end and any(
             entry.coordinator_epoch >= 0 for entry in entries
         )
@@ -722,10 +747,12 @@ VERSION = 1
 _HEADER = struct.Struct(">hIi")
 _ENTRY = struct.Struct(">qhiqiqiq")
 _ENTRIES_OFFSET = 6
+"""The position after the version and the checksum, where the checksummed bytes of a snapshot begin."""
 _COUNT = struct.Struct(">i")
 MAX_PRODUCERS_WITH_ALL_BATCHES = 1_000
 """A snapshot has all batches of this many producers, those that wrote last. It has only the last batch of the others."""
 _NO_BATCH = ProducerBatch(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP)
+"""The values that a snapshot stores for a producer without a batch in its current epoch."""
 
 
 class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
@@ -735,12 +762,13 @@ class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
 def encode(entries: Iterable[ProducerEntry]) -> bytes:
     """Return the bytes of a snapshot."""
     entries = list(entries)
+    # Select the producers that get a row for each batch. The last offset identifies a producer, and shows who wrote last.
     last_offsets = sorted(entry.last_offset for entry in entries if len(entry.batches) > 1)
-    recent_offsets = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
+    offsets_of_recent_writers = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
     body = bytearray()
     for producer_id, epoch, batches, timestamp, coordinator_epoch, txn_first_offset in entries:
         sequence, offset, delta, _ = batches[-1] if batches else _NO_BATCH
-        if offset in recent_offsets:
+        if offset in offsets_of_recent_writers:
             for earlier_batch in batches[:-1]:
                 body += _ENTRY.pack(producer_id, epoch, *earlier_batch, coordinator_epoch, txn_first_offset)
         body += _ENTRY.pack(

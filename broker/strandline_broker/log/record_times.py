@@ -1,13 +1,20 @@
-"""Finds the time from which a segment ages, although its batch headers may lack their largest timestamps.
+"""Determines how old a segment's newest record is, even if the batch headers do not show it.
 
-The leader corrects the header of every batch that it validates. Other batches stay as their producer wrote them: those that
-an earlier version stored, those that a mirror copies, and those that are too large to validate. The time index has only the
-headers' times, so it can show that a segment is new, but not that it is old.
+Retention deletes a segment when all of its records are old. It normally learns their age from the time index, which is
+built from the largest timestamp in each batch header. Some producers do not fill in that field. The leader corrects
+every header that it validates, but other batches stay as they were written: those that an earlier version stored, those
+that a mirror copies, and those that are too large to validate. Trusting their headers could delete new records.
 
-A segment is therefore old only if its *hidden time* is known and old too. That is the newest time in the batches for which
-`lacks_max_timestamp` is true. If such a batch is unreadable or has no timestamps, the file's modification time stands in,
-because it is no earlier than the append. Appends of other batches keep the hidden time known. After a restart, a thread
-reads a segment's headers once, when they say that it is old.
+A segment's *hidden time* is the newest record timestamp in the batches for which `lacks_max_timestamp` is true. If such
+a batch is unreadable or has no timestamps, the file's modification time is used, because it is no earlier than the
+append. A segment counts as old only if its time index says so and its hidden time is known and old too.
+
+The hidden time is kept in memory, and it stays known as long as only batches with complete headers are appended.
+Otherwise, for example after a restart, it is found in these steps:
+
+1. A retention check finds that the segment is old according to its headers, and calls `read_hidden_times`.
+2. A background thread reads the segment and stores the result in `Segment.hidden_time`.
+3. At a later check, `is_older` uses that result. Until then it returns False, so the segment is kept.
 """
 
 from __future__ import annotations
@@ -37,6 +44,7 @@ logger = logging.getLogger(__name__)
 _STEP_BYTES: Final = 16 << 20
 """One job reads about this much, because the thread also deletes files."""
 RECORDS_WITHOUT_PAUSE: Final = 16
+"""A batch with at most this many records is scanned without calls to `pause`."""
 
 
 def is_older(segment: Segment, cutoff_ms: int) -> bool:
@@ -74,7 +82,7 @@ def read_hidden_times(log: Log, segments: Iterable[Segment], cutoff_ms: int, now
         try:
             for segment, hidden, size in unread:
                 with closing(segment.disk.open(segment.path)) as file:
-                    yield from _read(file, hidden, size, now_ms)
+                    yield from _scan_hidden_time(file, hidden, size, now_ms)
                 if hidden.newest_ms >= cutoff_ms:
                     break
         except FileNotFoundError:
@@ -106,9 +114,13 @@ def _run_step(log: Log, steps: Iterator[int]) -> None:
 
 
 def hidden_time_reader(segment: Segment, now_ms: int) -> Callable[[], int]:
-    """Return a blocking function that returns the segment's hidden time, or -1 if it has none. Both raise OSError."""
+    """Return a function that a thread can call to get the segment's hidden time, or -1 if no batch hides a time.
+
+    The uploader needs this time for the segment's copy in the bucket. This call opens the file and captures its size,
+    and the returned function blocks while it reads. Both raise OSError.
+    """
     hidden = segment.hidden_time
-    steps = _read(segment.file, hidden, segment.size, now_ms)
+    steps = _scan_hidden_time(segment.file, hidden, segment.size, now_ms)
 
     def read() -> int:
         for _ in steps:
@@ -118,8 +130,12 @@ def hidden_time_reader(segment: Segment, now_ms: int) -> Callable[[], int]:
     return read
 
 
-def _read(file: File, hidden: HiddenTime, size: int, now_ms: int) -> Iterator[int]:
-    """Make the hidden time of the first `size` bytes known. Yield the size of each batch. Blocks."""
+def _scan_hidden_time(file: File, hidden: HiddenTime, size: int, now_ms: int) -> Iterator[int]:
+    """Read the unscanned batches within the first `size` bytes of `file`, and record their hidden time in `hidden`.
+
+    This generator blocks. It yields the size of each batch, so that the caller can divide the work into jobs. `hidden`
+    changes only when the generator is exhausted.
+    """
     newest_ms, has_unknown_time = NO_TIMESTAMP, False
     try:
         for position, header in sharing_gil(iter_headers(file, hidden.known_bytes, size)):

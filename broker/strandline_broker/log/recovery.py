@@ -1,4 +1,13 @@
-"""Log recovery: opens a log's segments from the start that `evidence.py` decides, finds their end and rebuilds the rest.
+"""Log recovery: turns the files in a log's directory into a consistent log, whatever a crash has left there.
+
+`Log` calls `load_log` whenever it is opened. The *recovery point* is the offset up to which the log was known to be
+durable. A batch is *torn* if a crash interrupted its write, which can happen only above that offset. The stages are:
+
+1. Complete or undo an interrupted compaction (`complete_swaps`).
+2. Decide at which offset the log starts (`evidence.py`).
+3. List the segments, find the log end and remove the torn batches.
+4. Load the leader epochs, and make the recovered records durable.
+5. Rebuild the producer state and the indexes of aborted transactions.
 
 After a clean shutdown the files are trusted, and sealed segments are not even read. Otherwise every batch is validated,
 starting with the segment of the recovery point. The log is truncated at the first batch that a crash has torn.
@@ -14,7 +23,8 @@ Unlike in Kafka, an offset gap between two segments above the recovery point als
 the older segment was lost at a batch boundary. Kafka's compaction leaves such gaps, but here a cleaned segment keeps its
 last batch, even if empty, and therefore its end offset.
 
-Recovery first completes or undoes any segment swap that a crash interrupted (`cleaner.py` lists the steps). A `.log.swap`
+A *swap* replaces segments with their compacted version (`cleaner.py` lists the steps). The new files are renamed from
+`.cleaned` to `.swap`, and the original files are *retired*, which means renamed to `.deleted`. A `.log.swap`
 file was synced before it got that name, and it replaces everything from its base offset to its end, if the names of the
 other segments confirm that end. `.cleaned` files, and `.swap` indexes without a log file, are removed.
 
@@ -30,7 +40,7 @@ from dataclasses import dataclass
 from heapq import merge
 from itertools import groupby, pairwise
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.abort_counts import first_incomplete
 from strandline_broker.log.config import LONG_MAX
@@ -72,6 +82,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _COPY_BYTES = 1 << 20
 _MISSING_SEGMENT = b"The segment file with these offsets was missing when the broker opened this log.\n"
+"""The contents of the placeholder file that `_replace_missing_start` writes."""
 
 
 @dataclass(slots=True)
@@ -79,9 +90,11 @@ class RecoveryReport:
     """The findings of opening a log. `lost_synced` indicates data loss."""
 
     clean: bool
+    """Whether the last shutdown was clean and the files confirmed it, so that no batch needed validation."""
     recovery_point: int
     end_offset: int = 0
     segments_checked: int = 0
+    """The segment_index of segments whose batches were validated."""
     truncated_bytes: int = 0
     removed_segments: int = 0
     reason: str = ""
@@ -100,11 +113,22 @@ class LoadedLog:
     segments: list[Segment]
     epochs: LeaderEpochs
     snapshots: list[int]
+    """The offsets of the producer snapshots, in ascending order."""
     evidence: Evidence
+    """What the log's small files contained, such as its start offset and its leader epochs."""
     decision: Decision
+    """Where the log starts, as `decide` has concluded from `evidence`."""
     report: RecoveryReport
     names_dirty: bool
     """Whether the directory may have unsynced entries. The first sync makes them durable."""
+
+
+class _FileRange(NamedTuple):
+    """The bytes `[start, end)` of the file at `path`."""
+
+    path: str
+    start: int
+    end: int
 
 
 def load_log(
@@ -170,8 +194,11 @@ class _Loader:
         """Whether this loader has synced the directory."""
         self.dirty: list[ClosedFile] = []
         """The files of the validated segments, which may need a sync."""
-        self.unproven: list[tuple[str, int, int]] = []
-        """The (path, start, end) byte ranges that were accepted above the recovery point."""
+        self.unproven: list[_FileRange] = []
+        """The byte ranges that were accepted above the recovery point.
+
+        Nothing proves that they have reached the disk, so `_sync` writes them again.
+        """
         self.epoch_changes: list[tuple[int, int]] = []
         """The leader epoch and the base offset of each validated batch that begins an epoch."""
         self.newest_batch = (-1, -1)
@@ -257,6 +284,7 @@ class _Loader:
         )
 
     def _ensure_segment(self, start_offset: int) -> None:
+        """Create an empty segment at `start_offset` if the log has none, because a log always has an active segment."""
         if not self.segments:
             segment = self._segment(start_offset)
             segment.create()
@@ -306,7 +334,9 @@ class _Loader:
                 self._remove(f"{self.directory}/{name}")
             elif name.endswith(TXN_INDEX_SUFFIX):
                 self.transaction_indexes.add(offset)
-        # After a crash, the active segment of a longer log is not expected to have an index yet.
+        # A missing offset index suggests that an administrator has removed a segment's indexes (see
+        # `_replay_unproven_aborts`). After a crash, however, the last of several segments may not have written its index
+        # yet.
         must_have_index = bases if self.report.clean or len(bases) == 1 else bases[:-1]
         indexed = {offset for offset, name in indexes if name.endswith(INDEX_SUFFIX)}
         self.first_unindexed = min(set(must_have_index) - indexed, default=LONG_MAX)
@@ -339,20 +369,23 @@ class _Loader:
     # -- aborted transactions --------------------------------------------------------------------------------
 
     def _load_transactions(self, producers: ProducerState) -> None:
-        """Load the indexes of aborted transactions. Raises DiskError.
+        """Load the indexes of aborted transactions, and add the entries that they lack. Raises DiskError.
 
-        `producers` has the transactions whose abort markers follow the newest producer snapshot. The index files are
-        complete below that snapshot and in segments that needed no validation, unless `abort-counts` contradicts them.
-        Later entries are discarded.
+        An index entry is known to be complete if it is below the newest producer snapshot or in a segment that needed no
+        validation. Later entries may describe batches that recovery has removed, so they are discarded. They are
+        replaced with the aborts that `producers` collected when it replayed the batches after that snapshot.
+
+        If earlier entries may be missing too, for example because `abort-counts` records more entries than an index has,
+        a second replay finds those.
         """
         newest_snapshot = self.snapshots[-1] if self.snapshots else 0
         complete_below = max(newest_snapshot, self.checked_from)
-        for number, segment in enumerate(self.segments):
+        for segment_index, segment in enumerate(self.segments):
             if segment.base_offset not in self.transaction_indexes:
                 continue
             is_valid = segment.load_transactions()
             if not is_valid:
-                self._rebuild_transactions(number)
+                self._rebuild_transactions(segment_index)
         has_lost_entries = self._find_lost_entries()
         for segment in self.segments:
             if segment.transactions is not None and segment.next_offset > complete_below:
@@ -375,8 +408,8 @@ class _Loader:
 
         by_marker = {transaction.last_offset: transaction for transaction in transactions}
         in_order = [by_marker[offset] for offset in sorted(by_marker)]
-        for number, in_segment in groupby(in_order, segment_number):
-            self.segments[number].index_for_transactions().merge(list(in_segment))
+        for segment_index, in_segment in groupby(in_order, segment_number):
+            self.segments[segment_index].index_for_transactions().merge(list(in_segment))
 
     def _sync_transactions(self, first_unproven: int) -> None:
         """Write and sync the changed indexes of sealed segments, and all indexes from the marker `first_unproven` on."""
@@ -434,14 +467,14 @@ class _Loader:
         )
         return producers
 
-    def _rebuild_transactions(self, number: int) -> None:
+    def _rebuild_transactions(self, segment_index: int) -> None:
         """Rebuild the corrupt transaction index of a segment by replaying its batches."""
-        segment = self.segments[number]
+        segment = self.segments[segment_index]
         logger.warning("%s: the transaction index is corrupt, rebuilding it", segment.path)
         producers = ProducerState()
         load_producers(
             producers,
-            self.segments[: number + 1],
+            self.segments[: segment_index + 1],
             [offset for offset in self.snapshots if offset <= segment.base_offset],
             segment.base_offset,
             segment.next_offset,
@@ -550,7 +583,7 @@ class _Loader:
             self.report.truncated_bytes += file_bytes - kept_bytes
             file.truncate(kept_bytes)
         if synced_bytes < kept_bytes:
-            self.unproven.append((segment.path, synced_bytes, kept_bytes))
+            self.unproven.append(_FileRange(segment.path, synced_bytes, kept_bytes))
         segment.release()  # recovery may open thousands of segments
         return kept_bytes == file_bytes
 
@@ -587,7 +620,12 @@ class _Loader:
             position, next_offset = item.end, item.end_offset
 
     def _allows_gap(self, next_offset: int, header: BatchHeader) -> bool:
-        """Return False if a flipped bit explains why a batch begins above `next_offset`, and nothing else does."""
+        """Return whether a batch that begins above the expected `next_offset` should be believed.
+
+        The base offset has no checksum, so a flipped bit in it looks like a gap. The gap is rejected only if the two
+        offsets differ in a single bit, the batch ends above the recovery point, and neither compaction nor the log start
+        explains it.
+        """
         differing_bits = (header.base_offset ^ next_offset).bit_count()
         if differing_bits > 1 or header.next_offset <= self.report.recovery_point:
             return True
@@ -612,7 +650,9 @@ class _Loader:
         stored = self.evidence.epochs
         epochs = LeaderEpochs(stored.value or ())
         if stored.value is not None:
-            # The file has the epochs of all synced records, and the epoch in a batch has no checksum.
+            # The file has the epochs of all synced records. It is more reliable than the batches, whose epochs have no
+            # checksum, so the batches are used only from the recovery point on. If the file is empty, all validated
+            # batches are used.
             known_end = self.report.recovery_point if epochs else 0
             changes = [(epoch, offset) for epoch, offset in self.epoch_changes if offset >= known_end]
         else:
@@ -634,6 +674,7 @@ class _Loader:
         return epochs
 
     def _scan_epochs(self) -> list[tuple[int, int]]:
+        """Return (leader epoch, first offset) of each epoch in the log, by reading all batch headers."""
         changes: list[tuple[int, int]] = []
         for header in merge(self._intact_headers(), self.flipped_headers, key=attrgetter("base_offset")):
             if not changes or header.leader_epoch > changes[-1][0]:
@@ -659,6 +700,7 @@ class _Loader:
             self._sync_names()
 
     def _sync_names(self) -> None:
+        """Sync the log's directory and its parent, so that both the files and the directory itself survive a power loss."""
         self.disk.sync_dir(self.directory)
         self.disk.sync_dir(self.directory.rpartition("/")[0])
         self.names_changed = False
@@ -737,6 +779,7 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         disk.remove(f"{directory}/{name}")
     # Sync the removals before the renames, because only the `.swap` suffix shows that the old segments are obsolete.
     disk.sync_dir(directory)
+    # Rename the log files last. If a crash interrupts this loop, the remaining `.log.swap` makes the next start resume.
     log_files_last = sorted(
         kept.intersection(swaps), key=lambda name: name.endswith(LOG_SUFFIX + SWAP_SUFFIX)
     )
@@ -760,23 +803,30 @@ def _segment_files_in(names: list[str], start_offset: int, end_offset: int) -> l
 
 
 def _is_undecided(base_offset: int, names: list[str]) -> bool:
-    """Return whether a `.swap` file belongs to a swap of several segments whose oldest one was not renamed yet.
+    """Return whether a `.swap` file must be discarded because the swap that it belongs to never took effect.
 
-    The `.cleaned` file could also be left from a failed cleaning, or from an earlier version that swapped one segment at a
-    time. The original segments must therefore still be complete. A segment's indexes are retired before its log file.
+    A swap of several segments takes effect when its oldest new file is renamed from `.cleaned` to `.swap`. A `.cleaned`
+    file at a lower offset therefore suggests that the crash came before that. Such a file could also be left from a
+    failed cleaning, or from an earlier version that swapped one segment at a time. The `.swap` file is therefore
+    discarded only if the original segments are still complete, which means that none of their files has been retired.
+    The indexes are checked too, because they are retired before the log file.
     """
-    kinds = [split_name(name) for name in names]
+    offsets_and_suffixes = [split_name(name) for name in names]
     follows_cleaned = any(
-        offset < base_offset and kind == LOG_SUFFIX + CLEANED_SUFFIX for offset, kind in kinds
+        offset < base_offset and kind == LOG_SUFFIX + CLEANED_SUFFIX for offset, kind in offsets_and_suffixes
     )
-    has_retired_file = any((base_offset, suffix + DELETED_SUFFIX) in kinds for suffix in SEGMENT_SUFFIXES)
-    is_first_complete = (base_offset, LOG_SUFFIX) in kinds and not has_retired_file
-    return follows_cleaned and is_first_complete and not _is_retiring(base_offset, kinds)
+    has_retired_file = any(
+        (base_offset, suffix + DELETED_SUFFIX) in offsets_and_suffixes for suffix in SEGMENT_SUFFIXES
+    )
+    is_first_complete = (base_offset, LOG_SUFFIX) in offsets_and_suffixes and not has_retired_file
+    return follows_cleaned and is_first_complete and not _is_retiring(base_offset, offsets_and_suffixes)
 
 
-def _is_retiring(base_offset: int, kinds: list[tuple[int, str]]) -> bool:
-    """Return whether a segment from `base_offset` on is being deleted. `kinds` are the results of `split_name`."""
-    return any(offset >= base_offset and kind == LOG_SUFFIX + DELETED_SUFFIX for offset, kind in kinds)
+def _is_retiring(base_offset: int, offsets_and_suffixes: list[tuple[int, str]]) -> bool:
+    """Return whether the log file of any segment from `base_offset` on has been renamed to `.deleted`."""
+    return any(
+        offset >= base_offset and kind == LOG_SUFFIX + DELETED_SUFFIX for offset, kind in offsets_and_suffixes
+    )
 
 
 def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str]) -> int | None:
@@ -785,13 +835,16 @@ def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str
     The offset of the last batch has no checksum. It is checked against the file names, because a replacement ends where
     the next segment begins. If one flipped bit could explain that match too, the state of the original segments decides.
     """
-    kinds = [split_name(name) for name in names]
-    has_first = (base_offset, LOG_SUFFIX) in kinds
-    is_retiring = _is_retiring(base_offset, kinds)
+    offsets_and_suffixes = [split_name(name) for name in names]
+    has_first_original = (base_offset, LOG_SUFFIX) in offsets_and_suffixes
+    is_retiring = _is_retiring(base_offset, offsets_and_suffixes)
     previous_end, last = _last_batch(files, path, base_offset)
     if last is None:
-        return None if has_first else previous_end
-    bases = {offset for offset, kind in kinds if kind in (LOG_SUFFIX, LOG_SUFFIX + SWAP_SUFFIX)}
+        # The replacement is empty or corrupt, so prefer the original segments if they still exist.
+        return None if has_first_original else previous_end
+    bases = {
+        offset for offset, kind in offsets_and_suffixes if kind in (LOG_SUFFIX, LOG_SUFFIX + SWAP_SUFFIX)
+    }
     offset_count = last.next_offset - last.base_offset
     # The last batch begins where its header says, or lower if one bit of that offset has flipped from 0 to 1.
     possible_starts = {last.base_offset}
@@ -801,7 +854,7 @@ def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str
     if last.next_offset in confirmed_ends and (len(confirmed_ends) == 1 or is_retiring):
         return last.next_offset
     # The originals are removed only after all of them have durably been renamed to `.deleted`.
-    if has_first and not is_retiring:
+    if has_first_original and not is_retiring:
         return None
     return min(confirmed_ends, default=previous_end + offset_count)
 
