@@ -1,12 +1,21 @@
-"""Starts reassignments and reports their progress. Pure.
+"""Starts the reassignments that move partitions between brokers, and reports their progress. It does no I/O.
 
-A partition moves because a Kafka client set its `target`, because its replica count differs from `spec.replicas`, or to
-reach the default replication factor (`default_replicas`). At most `reassignment.max.partitions` partitions of a Cluster are
-copied at once. Dropping replicas copies nothing and does not wait. If a client has chosen a partition's replica count, that
-count stays until `spec.replicas` changes.
+A partition moves for one of these reasons:
 
-Plans identify partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan,
-and only to leave a broker that is being emptied.
+    - The plan of a Rebalance moves it (see `rebalances`).
+    - A Kafka client has requested new replicas, which are stored as the partition's `target`.
+    - Its number of replicas differs from the Topic's `spec.replicas`.
+    - It must grow to the default replication factor (see `default_replicas`).
+
+Copying a partition loads the brokers, so at most `reassignment.max.partitions` partitions of a Cluster are copied at
+once. Each copy occupies one *slot*. A reassignment that only drops replicas copies nothing, and needs no slot.
+
+A client may reassign a partition to another number of replicas than `spec.replicas`. This *override* stays until
+`spec.replicas` changes.
+
+A deleted topic is *hidden* from clients until it is purged, and a new topic may take its name meanwhile. Plans identify
+partitions by topic name, so they cannot refer to a hidden topic. Hidden partitions therefore move without a plan, and
+only to leave a broker that is being emptied.
 """
 
 from __future__ import annotations
@@ -28,12 +37,14 @@ from strandline_operator.controller.world import TopicSets, World
 
 
 class Urgency(IntEnum):
-    """Orders what partitions wait for. A status reports the lowest value."""
+    """Ranks the reasons for which partitions wait. A status has room for one reason, and shows the lowest value."""
 
     NEEDS_ATTENTION = 0
     """A broker is down or lacks room."""
     COPYING = 1
+    """The move has started, and waits for replicas to catch up."""
     AWAITS_SLOT = 2
+    """The move has not started yet."""
 
 
 class Blocker(NamedTuple):
@@ -44,10 +55,11 @@ class Blocker(NamedTuple):
 
 
 class Reassigner:
-    """Starts the reassignments of one pass, within the concurrency limit.
+    """Starts the reassignments of one pass of the controller, within the limit of slots.
 
-    `factors` holds the target replication factors by topic id; other topics keep theirs. `goals` are the moves that a plan
-    starts now. `examined` must include every topic with a moving partition.
+    `factors` holds the desired replication factors by topic id. `goals` holds the new replicas of the partitions that a
+    plan moves now, by topic name and partition number. The occupied slots are counted in the topics of `examined`, so it
+    must include every topic with a moving partition.
     """
 
     def __init__(
@@ -63,15 +75,20 @@ class Reassigner:
         self._factors = factors
         self._goals = goals
         self._examined = examined
-        self._planned = frozenset(topic for topic, _ in goals)
+        self._planned_topics = frozenset(topic for topic, _ in goals)
 
     def is_idle(self, sets: TopicSets, state: PartitionState) -> bool:
-        """Return whether no partition of the topic with this state, ignoring epochs, needs to move."""
+        """Return whether `advance` has nothing to do for any partition of the topic that has this state.
+
+        The result does not depend on the partition's number or epochs, so one call covers all partitions that share a
+        state.
+        """
         if sets.deleting:
             return self._world.emptied.isdisjoint(state.replicas) and not transitions.is_reassigning(state)
-        return sets.topic_name not in self._planned and self._is_in_place(sets, state)
+        return sets.topic_name not in self._planned_topics and self._is_in_place(sets, state)
 
     def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
+        """Return whether a partition is not being reassigned, and has the number of replicas that it should have."""
         factor = self._factors.get(sets.topic_id)
         if transitions.is_reassigning(state) or _has_stale_override(state, factor):
             return False
@@ -94,6 +111,7 @@ class Reassigner:
         if self._is_in_place(sets, state):
             return state
         if _has_stale_override(state, self._factors.get(sets.topic_id)):
+            # Remove the override, so that `spec.replicas` applies to this partition again.
             return transitions.override_factor(state, 0)
         goal = transitions.target_of(state)
         factor = self._required_factor(sets, state) or len(goal)

@@ -1,9 +1,20 @@
-"""Rebalance objects: creating, planning and executing them. Pure.
+"""Creates, plans and executes Rebalances, the objects that move many partitions between brokers. It does no I/O.
 
-A Rebalance empties brokers, spreads partitions over new brokers, does what a user requested, or relieves overloaded
-brokers, in this order of precedence. Only one runs at a time. Its plan (`planner`) is computed once and never revised, so
-two controllers that know different sizes cannot work against each other. A plan that balances skips partitions that were
-reassigned after it was computed. A plan that empties a broker moves them regardless.
+A Rebalance has one of four purposes. In the order of precedence, it empties brokers, spreads partitions over new brokers,
+does what a user requested, or relieves overloaded brokers. A Rebalance that the operator has created is *automatic*. Only
+one Rebalance runs at a time, in these steps:
+
+    1. `Rebalances.decide` finds that the Rebalance has no plan, and sets `Scaling.unplanned`.
+    2. The control loop calls `make_plan` in a thread, and stores the list of moves in the Rebalance's status.
+    3. Each later decision puts the next few moves into `Scaling.goals`, and `reassignments` starts them.
+    4. When no move is left, the Rebalance ends in the phase Done.
+
+A plan is computed once and never revised, so two controllers that know different partition sizes cannot work against each
+other. If a partition is reassigned after the plan was computed, the plan skips it, unless the partition would stay on a
+broker that the plan must empty.
+
+Moves delay producers, so a plan is paced in two ways. The moves start at intervals, and each move that copies records
+occupies one of a limited number of *slots*.
 """
 
 from __future__ import annotations
@@ -50,35 +61,45 @@ HISTORY_LIMIT: Final = 10
 COPY_BYTES_PER_S: Final = 50_000_000
 """The assumed replication rate between brokers, for estimates."""
 _MOVES_PER_SLOT: Final = 50
-"""A plan moves one partition at a time, plus one for each this many moves."""
+"""A plan starts with one slot, and gets another for every this many moves. A plan of 120 moves starts with three."""
 _RAMP_UP_MS: Final = 60_000
 """A plan gains one slot after each such period, so that a stuck partition cannot block the others."""
 SPREAD_MS: Final = 30_000
+"""The starts of a plan's moves are spread over this time, so that few requests notice a leader change (0.1 s each)."""
 MAX_MOVE_INTERVAL_MS: Final = 3_000
-"""A plan's moves start over `SPREAD_MS`, at most this far apart, so that few requests notice a leader change (0.1 s)."""
+"""The longest interval between the starts of two moves. A short plan therefore takes less than `SPREAD_MS`."""
 
 
 @dataclass(slots=True)
 class Scaling:
-    """The decision about brokers and Rebalances. `unplanned` is a Rebalance that needs a plan."""
+    """The decision about brokers and Rebalances: the writes, the problems of the Cluster, and the moves to start."""
 
     actions: list[Action] = field(default_factory=list)
     statuses: list[StatusWrite] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     goals: Goals = field(default_factory=dict)
+    """The moves that start in this pass."""
     unplanned: Rebalance | None = None
+    """A Rebalance for which the control loop must compute a plan."""
     wake_at_ms: int | None = None
     """When the next move may start, if it waits only for its time."""
 
 
 Intent = frozenset[int]
-"""The operator's own goal: to empty these brokers or, if there are none, to use new brokers."""
+"""The goal for which the operator itself needs a Rebalance.
+
+A set with members names the brokers to empty. The empty set means that partitions must be spread over new brokers. Where
+an intent is optional, None means that the operator has neither goal.
+"""
 
 
 def change_state(
     old: ClusterState, new: ClusterState, unless_assigned: frozenset[int] = frozenset()
 ) -> Patch:
-    """Return the write of the leaving brokers and of `spreadOver`."""
+    """Return the patch that stores the `leaving` and `spread_over` fields of `new` in the ClusterState.
+
+    The writer sends the patch only if no stored partition has a replica on a broker in `unless_assigned`.
+    """
     operations: list[dict[str, Any]] = []
     if new.leaving != old.leaving:
         operations.append({"op": "add", "path": "/spec/leaving", "value": leaving_object(new.leaving)})
@@ -90,22 +111,22 @@ def change_state(
 
 
 class Rebalances:
-    """Decides about all Rebalances in one pass."""
+    """Decides about all Rebalances in one pass, and adds the results to the `decision` that the caller passes in."""
 
     def __init__(self, world: World, intent: Intent | None, decision: Scaling) -> None:
         self._world = world
         self._intent = intent
         self._decision = decision
-        self._all = sorted(
+        self._rebalances = sorted(
             world.rebalances or (), key=lambda rebalance: (rebalance.meta.creation_timestamp, rebalance.name)
         )
 
     def decide(self) -> Rebalance | None:
-        """Return the running Rebalance, if there is one."""
+        """Advance every unfinished Rebalance, and create one if the operator needs it. Return the running one, if any."""
         current = None
         unfinished = [
             rebalance
-            for rebalance in self._all
+            for rebalance in self._rebalances
             if not rebalance.ended and rebalance.meta.deletion_timestamp is None
         ]
         # The Rebalance for the operator's own goal comes first, and then the oldest.
@@ -115,7 +136,7 @@ class Rebalances:
             except Exception as error:
                 logger.exception("cannot reconcile Rebalance %s", rebalance.name)
                 self._decision.statuses += _failure_writes(rebalance, error, self._world)
-        for rebalance in self._all:
+        for rebalance in self._rebalances:
             # `kubectl wait` ignores the conditions of an earlier generation.
             generation = rebalance.meta.generation
             if rebalance.ended and rebalance.status.get("observedGeneration", generation) != generation:
@@ -182,7 +203,8 @@ class Rebalances:
         return all(broker_id >= replicas for broker_id in no_longer_emptied)
 
     def _create(self, intent: Intent, cause: Mapping[str, str] | None = None) -> None:
-        automatic = [rebalance for rebalance in self._all if _is_automatic(rebalance)]
+        """Create an automatic Rebalance and delete the oldest finished ones. `cause` holds additional labels."""
+        automatic = [rebalance for rebalance in self._rebalances if _is_automatic(rebalance)]
         suffixes = (rebalance.name.rpartition("-")[2] for rebalance in automatic)
         number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
         spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
@@ -193,7 +215,7 @@ class Rebalances:
             LABEL_CREATED_BY: CREATED_BY_OPERATOR,
             **(cause or {}),
         }
-        taken = {rebalance.name for rebalance in self._all}  # A user may have chosen the same name.
+        taken = {rebalance.name for rebalance in self._rebalances}  # A user may have chosen the same name.
         while f"{self._world.cluster_name}-{number}" in taken:
             number += 1
         name = f"{self._world.cluster_name}-{number}"
@@ -210,15 +232,19 @@ class Rebalances:
         # The indexes of the moves that have not started, and of all moves that are not finished.
         unstarted: list[int] = []
         unfinished: list[int] = []
-        due = self._due(rebalance)
-        states = self._states(rebalance.plan)
-        free_slots = self._pace(rebalance) - self._count_copied(rebalance.plan, states)
+        due_count = self._schedule_moves(rebalance)
+        states = self._partition_states(rebalance.plan)
+        free_slots = self._slot_limit(rebalance) - self._count_copied(rebalance.plan, states)
         for index, (move, state) in enumerate(zip(rebalance.plan, states, strict=True)):
-            if state is None or not self._concerns(rebalance, move, state):
+            if state is None or not self._is_move_applicable(rebalance, move, state):
                 continue
             if transitions.target_of(state) != move.after and index >= rebalance.begun:
                 # A move that cannot start takes no slot, because it would block all later moves.
-                if len(goals) < free_slots and index < due and can_begin(state, move.after, self._world):
+                if (
+                    len(goals) < free_slots
+                    and index < due_count
+                    and can_begin(state, move.after, self._world)
+                ):
                     goals[move.topic, move.partition] = move.after
                 unstarted.append(index)
                 unfinished.append(index)
@@ -234,7 +260,7 @@ class Rebalances:
             message += self._describe_wait(rebalance.plan[unfinished[0]], states[unfinished[0]])
             message += f"; {remaining_work(rebalance, unfinished)}"
             self._report(rebalance, phase="Running", message=message, begun=begun, moved=moved)
-        elif self._may_end(rebalance):
+        elif self._prepare_to_end(rebalance):
             # An empty plan keeps its message, which explains why nothing had to move.
             message = (
                 f"{plural(moved, 'partition')} in place" if rebalance.plan else rebalance.status["message"]
@@ -255,39 +281,46 @@ class Rebalances:
             if state is not None
         )
 
-    def _pace(self, rebalance: Rebalance) -> int:
+    def _slot_limit(self, rebalance: Rebalance) -> int:
         """Return how many partitions may move at once. A short plan moves few, because each move delays producers."""
         assert rebalance.plan is not None
         minutes = self._elapsed_ms(rebalance) // _RAMP_UP_MS
         return min(max_moving(self._world), 1 + len(rebalance.plan) // _MOVES_PER_SLOT + minutes)
 
-    def _due(self, rebalance: Rebalance) -> int:
-        """Return how many moves may have started by now, and set the time of the next decision."""
+    def _schedule_moves(self, rebalance: Rebalance) -> int:
+        """Return how many moves may have started by now, and set `Scaling.wake_at_ms`.
+
+        The next decision is needed when the next move is due or, once all moves are due, when the plan gains a slot.
+        """
         assert rebalance.plan is not None
         interval_ms = _move_interval_ms(len(rebalance.plan))
         elapsed_ms = self._elapsed_ms(rebalance)
-        due = 1 + elapsed_ms // interval_ms
-        next_ms = interval_ms if due < len(rebalance.plan) else _RAMP_UP_MS
+        due_count = 1 + elapsed_ms // interval_ms
+        next_ms = interval_ms if due_count < len(rebalance.plan) else _RAMP_UP_MS
         self._decision.wake_at_ms = self._world.now_ms + next_ms - elapsed_ms % next_ms
-        return due
+        return due_count
 
     def _elapsed_ms(self, rebalance: Rebalance) -> int:
         return max(0, self._world.now_ms - parse_time_ms(rebalance.status["startTime"]))
 
-    def _concerns(self, rebalance: Rebalance, move: Move, state: PartitionState) -> bool:
+    def _is_move_applicable(self, rebalance: Rebalance, move: Move, state: PartitionState) -> bool:
         """Return whether a move is still pending or running, and has not been superseded by another reassignment."""
         goal = transitions.target_of(state)
         if goal == move.after:
             return True
         if not rebalance.leaving.isdisjoint(goal):
-            return self._can_take(move)
-        return goal == move.before and not transitions.is_reassigning(state) and self._can_take(move)
+            return self._targets_accept_replicas(move)
+        return (
+            goal == move.before
+            and not transitions.is_reassigning(state)
+            and self._targets_accept_replicas(move)
+        )
 
-    def _can_take(self, move: Move) -> bool:
+    def _targets_accept_replicas(self, move: Move) -> bool:
         """Return whether all new brokers of a move still accept replicas."""
         return self._world.closed.isdisjoint(set(move.after).difference(move.before))
 
-    def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
+    def _partition_states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
         """Return the partition of each move, or None if it no longer exists."""
         topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
         states = []
@@ -296,8 +329,12 @@ class Rebalances:
             states.append(sets.partition(move.partition) if sets is not None else None)
         return states
 
-    def _may_end(self, rebalance: Rebalance) -> bool:
-        """Return whether a Rebalance may end. Its brokers must be in `spreadOver` first, so this requests that write."""
+    def _prepare_to_end(self, rebalance: Rebalance) -> bool:
+        """Return whether a Rebalance may end now. If it may not, request the write that it waits for.
+
+        A broker counts as new until it is in the ClusterState's `spreadOver`. If a Rebalance for new brokers ended before
+        they were recorded there, the operator would create another Rebalance for the same brokers.
+        """
         state = self._world.state
         assert state is not None
         used = frozenset(rebalance.status.get("brokers") or ())
@@ -322,22 +359,26 @@ class Rebalances:
         """Revert the moves that are still copying, then end the Rebalance."""
         goals = {}
         plan = rebalance.plan or ()
-        for move, state in zip(plan, self._states(plan), strict=True):
+        for move, state in zip(plan, self._partition_states(plan), strict=True):
             if state is None or transitions.target_of(state) != move.after:
                 continue
             is_copying = not set(state.adding).issubset(state.isr_ids)
             if is_copying and self._world.closed.isdisjoint(move.before):
                 goals[move.topic, move.partition] = move.before
         self._decision.goals = {**self._decision.goals, **goals}
-        if not goals and self._may_end(rebalance):
+        if not goals and self._prepare_to_end(rebalance):
             self._end(rebalance, "Cancelled", "cancelled; completed moves are not reverted")
 
-    def _report(self, rebalance: Rebalance, **columns: Any) -> None:
-        self._decision.statuses += _status_writes(rebalance, columns, self._world)
+    def _report(self, rebalance: Rebalance, **status_fields: Any) -> None:
+        self._decision.statuses += _status_writes(rebalance, status_fields, self._world)
 
-    def _end(self, rebalance: Rebalance, phase: str, message: str, **columns: Any) -> None:
+    def _end(self, rebalance: Rebalance, phase: str, message: str, **status_fields: Any) -> None:
         self._report(
-            rebalance, phase=phase, message=message, completionTime=format_time(self._world.now_ms), **columns
+            rebalance,
+            phase=phase,
+            message=message,
+            completionTime=format_time(self._world.now_ms),
+            **status_fields,
         )
 
 
@@ -346,18 +387,18 @@ def _is_automatic(rebalance: Rebalance) -> bool:
 
 
 def _status_writes(
-    rebalance: Rebalance, columns: Mapping[str, Any], world: World, failure: Problem | None = None
+    rebalance: Rebalance, status_fields: Mapping[str, Any], world: World, failure: Problem | None = None
 ) -> Iterator[StatusWrite]:
     """Yield a write of the changed status fields only, so that the long plan is not sent again."""
-    columns = {"observedGeneration": rebalance.meta.generation, **columns}
-    columns = world.crd_gaps.storable_status(REBALANCE, columns)
-    changed = {key: value for key, value in columns.items() if rebalance.status.get(key) != value}
+    status_fields = {"observedGeneration": rebalance.meta.generation, **status_fields}
+    status_fields = world.crd_gaps.storable_status(REBALANCE, status_fields)
+    changed = {key: value for key, value in status_fields.items() if rebalance.status.get(key) != value}
     if not changed:
         return
     is_only_progress = changed.keys() <= {"message", "moved"}
     flips = failure is not None or not is_only_progress
     changed["conditions"] = _rebalance_conditions(
-        rebalance, {**rebalance.status, **columns}, world.now_ms, failure
+        rebalance, {**rebalance.status, **status_fields}, world.now_ms, failure
     )
     operations: list[dict[str, Any]] = []
     if not rebalance.status:
@@ -430,9 +471,9 @@ def make_plan(
         logger.exception("cannot plan Rebalance %s", rebalance.name)
         return [*_failure_writes(rebalance, error, world)], True
     if result.rejections:
-        columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
-        return [*_status_writes(rebalance, columns, world)], True
-    columns = {
+        status_fields: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
+        return [*_status_writes(rebalance, status_fields, world)], True
+    status_fields = {
         "phase": "Planned",
         "message": result.remark,
         "moves": len(result.moves),
@@ -452,11 +493,11 @@ def make_plan(
         ],
     }
     if result.load:
-        columns["load"] = [
+        status_fields["load"] = [
             {"broker": broker_id, "before": round(100 * before), "after": round(100 * after)}
             for broker_id, (before, after) in result.load.items()
         ]
-    return [*_status_writes(rebalance, columns, world)], False
+    return [*_status_writes(rebalance, status_fields, world)], False
 
 
 def _objective(world: World, rebalance: Rebalance) -> planner.Objective:

@@ -1,16 +1,24 @@
-"""Removes brokers safely, and decides when the operator needs a Rebalance. Pure.
+"""Removes brokers safely, and decides when the operator needs a Rebalance. It does no I/O.
+
+When the Cluster's `spec.replicas` falls, the brokers with the highest ids must hand over their replicas before they stop:
 
     runs ──spec.replicas falls──▶ leaving ──empty and retired──▶ removing ──process is gone──▶ forgotten
       ▲                             │
       └────spec.replicas rises──────┘
 
-A leaving broker gets no new replicas. `ClusterState.leaving` informs all controllers and brokers, and holds the round of
-the broker's retirement (`Leaving`). No write can test a PartitionSet and a StatefulSet together, so the broker itself
-confirms: once its Lease shows that it has retired, it serves nothing in this round, even if a partition is assigned to it.
-**Only `may_remove` decides whether its process, pod or volume may be removed.** A suspension stops all brokers and removes
-none.
+A *leaving* broker gets no new replicas, and a Rebalance moves its replicas away. It has an entry in
+`ClusterState.leaving`, which all controllers and brokers read.
 
-`ClusterState.spreadOver` distinguishes new brokers from existing ones, so an upgrade of the operator moves nothing.
+An empty broker is not yet safe to remove. A writer with a stale view could still assign a partition to it, and Kubernetes
+cannot make a change of the StatefulSet conditional on the PartitionSets. The broker therefore *retires*: it promises in
+its Lease to serve nothing, even if a partition is assigned to it. Each attempt to remove a broker has a new number, the
+*round*. A promise names its round, so it does not count for a later attempt.
+
+**Only `may_remove` decides whether a broker's process, pod or volume may be removed.** A suspension stops all brokers and
+removes none.
+
+When brokers are added, a Rebalance spreads partitions over them. `ClusterState.spreadOver` lists the brokers for which
+that is no longer needed. It distinguishes new brokers from existing ones, so an upgrade of the operator moves nothing.
 """
 
 from __future__ import annotations
@@ -63,7 +71,13 @@ def may_remove(state: ClusterState | None, broker_id: int) -> bool:
 def broker_count(
     state: ClusterState | None, wanted: int, running: int, leases: Mapping[int, BrokerLease] = {}
 ) -> int:
-    """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal."""
+    """Return the number of brokers that the platform must run now.
+
+    `wanted` is the Cluster's `spec.replicas`. The brokers with ids below `running` already have a process or a
+    StatefulSet ordinal. The result exceeds `wanted` while brokers are being emptied, and is 0 while a suspension stops
+    them.
+    """
+    # After the store was restored from a backup, `wanted` may be outdated. The recovery needs every known broker.
     if is_store_older(state, leases):
         return max(wanted, running, *(broker_id + 1 for broker_id in named_brokers(state, leases)))
     return 0 if suspension_of(state).is_stopped else member_count(state, wanted, running)
@@ -111,7 +125,7 @@ def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scalin
     decision.actions += _decide_leaving(world, state, assigned, may_remove_any=not has_lost_partitions)
     decision.actions += _drop_deleted_replicas(world)
     if world.rebalances is None:
-        if world.emptied and world.emptied & assigned.by_goals:
+        if world.emptied and world.emptied & assigned.after_moves:
             decision.problems.append(_REBALANCES_AWAITED if world.awaits_rebalances else _NO_REBALANCES)
         elif world.awaits_rebalances and _intent(world, assigned) is not None:
             decision.problems.append(_REBALANCES_AWAITED)
@@ -137,14 +151,14 @@ class _Assignments:
         self._world = world
 
     @cached_property
-    def by_goals(self) -> frozenset[int]:
+    def after_moves(self) -> frozenset[int]:
         """The brokers with replicas of visible topics after all running reassignments."""
         return frozenset(
             broker_id for state in self._states(deleting=False) for broker_id in transitions.target_of(state)
         )
 
     @cached_property
-    def by_topics(self) -> frozenset[int]:
+    def of_visible_topics(self) -> frozenset[int]:
         """The brokers with current or target replicas of visible topics."""
         return frozenset(
             broker_id
@@ -153,7 +167,7 @@ class _Assignments:
         )
 
     @cached_property
-    def by_deleted(self) -> frozenset[int]:
+    def of_deleted_topics(self) -> frozenset[int]:
         """The brokers with replicas of deleted topics that can still be undeleted."""
         return frozenset(
             broker_id
@@ -162,7 +176,7 @@ class _Assignments:
         )
 
     def __contains__(self, broker_id: int) -> bool:
-        return broker_id in self.by_topics or broker_id in self.by_deleted
+        return broker_id in self.of_visible_topics or broker_id in self.of_deleted_topics
 
     def _states(self, *, deleting: bool) -> Iterator[PartitionState]:
         for sets in self._world.sets:
@@ -174,7 +188,10 @@ class _Assignments:
 def _decide_leaving(
     world: World, state: ClusterState, assigned: _Assignments, *, may_remove_any: bool
 ) -> Iterator[Action]:
-    """Update `ClusterState` for the Cluster's desired number of brokers."""
+    """Yield the writes that take each surplus broker one step further in the module's diagram, and update `spreadOver`.
+
+    If `may_remove_any` is False, no further broker enters the state "removing".
+    """
     assert world.cluster is not None
     wanted = world.cluster.replicas
     # The generation only grows, so no earlier round had this number.
@@ -238,6 +255,7 @@ def _serves_nothing(world: World, broker_id: int, entry: Leaving) -> bool:
 
 
 def _is_down(world: World, broker_id: int) -> bool:
+    """Return whether a broker is not running, and the controller has watched long enough to be sure of that."""
     return broker_id not in world.alive | world.awaited
 
 
@@ -261,7 +279,10 @@ def _has_retired(world: World, broker_id: int, entry: Leaving) -> bool:
 
 
 def _drop_deleted_replicas(world: World) -> Iterator[Action]:
-    """Drop the replicas of deleted topics from leaving brokers while older brokers keep such topics from moving."""
+    """Drop the replicas of deleted topics from leaving brokers, if those replicas cannot be moved.
+
+    Deleted topics can move only when every broker supports format version 5.
+    """
     leaving = world.state.leaving.keys() if world.state is not None else ()
     if not leaving or world.format_version >= FORMAT_5:
         return
@@ -282,7 +303,7 @@ def _drop_deleted_replicas(world: World) -> Iterator[Action]:
 def _intent(world: World, assigned: _Assignments) -> Intent | None:
     """Return the goal for which the operator needs a Rebalance, or None if it needs none."""
     assert world.cluster is not None
-    if world.emptied and world.emptied & assigned.by_goals:
+    if world.emptied and world.emptied & assigned.after_moves:
         return world.emptied
     is_due = world.cluster.rebalance_automatic and world.gathered and has_new_brokers(world)
     return frozenset() if is_due else None
@@ -296,8 +317,8 @@ def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance |
         yield _progress(current)
         return
     waiting = [broker_id for broker_id in leaving if not may_remove(world.state, broker_id)]
-    if world.emptied and world.emptied & assigned.by_deleted:
-        yield _hidden_progress(world, sorted(world.emptied & assigned.by_deleted))
+    if world.emptied and world.emptied & assigned.of_deleted_topics:
+        yield _hidden_progress(world, sorted(world.emptied & assigned.of_deleted_topics))
     elif waiting:
         message = f"nothing is left on {name_brokers(waiting)}; waiting for the brokers to confirm it"
         yield Problem(Reason.REBALANCING, message)

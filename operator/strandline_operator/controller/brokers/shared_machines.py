@@ -1,4 +1,9 @@
-"""Reports partitions that have two replicas on one machine, with the remedy that fits the cause. Pure."""
+"""Reports partitions that have two replicas on one machine, with the remedy that fits the cause. Pure.
+
+Replicas on different brokers do not protect against a machine failure if those brokers run on the same machine. `scaling`
+adds this problem to the Cluster's status. If there are enough machines, the message recommends a Rebalance. Otherwise it
+says how to get another machine.
+"""
 
 from __future__ import annotations
 
@@ -12,26 +17,32 @@ from strandline_operator.controller.world import World
 
 
 def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
-    """Yield MachinesShared if the failure of one machine would lose two replicas of a partition."""
+    """Yield MachinesShared if the failure of one machine would lose two replicas of a partition.
+
+    `rebalancing` says that a Rebalance is running. The problem is then reported only if there are too few machines.
+    """
     # A broker that is down counts on its last machine, so a restart does not change the result.
     known = {broker_id: lease.identity for broker_id, lease in world.leases.items()} | dict(world.live_by_id)
     machine_of = {broker_id: broker.node or str(broker_id) for broker_id, broker in sorted(known.items())}
     if world.cluster is None or len(set(machine_of.values())) == len(machine_of):
         return
-    topics = dict(_affected_topics(world, machine_of))
-    if not topics:
+    factor_by_topic = dict(_affected_topics(world, machine_of))
+    if not factor_by_topic:
         return
     staying = {
         broker_id: machine for broker_id, machine in machine_of.items() if broker_id < world.cluster.replicas
     }
+    # A closed broker accepts no new replicas, so its machine cannot help to separate them.
     available = {machine for broker_id, machine in staying.items() if broker_id not in world.closed}
-    if max(topics.values()) > len(available):
+    if max(factor_by_topic.values()) > len(available):
         advice = _shortage_advice(world, staying, available)
     elif rebalancing:
         return  # the running plan may separate them
     else:
         advice = "There are enough machines: apply a Rebalance with mode Run (strandline rebalance --run)"
-    message = f"partitions of {first_names(sorted(topics), 3)} have two replicas on one machine. {advice}"
+    message = (
+        f"partitions of {first_names(sorted(factor_by_topic), 3)} have two replicas on one machine. {advice}"
+    )
     yield Problem(Reason.MACHINES_SHARED, message)
 
 

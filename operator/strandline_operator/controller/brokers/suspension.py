@@ -1,5 +1,9 @@
 """Suspends and wakes a Cluster (design 4.3). Pure.
 
+Setting `spec.suspended` stops all brokers and keeps their data. Before they stop, the brokers *flush*: they upload all
+committed records to the bucket. Unsetting the field *wakes* the Cluster. The current phase is stored as a `Suspension` in
+an annotation of the ClusterState, and `decide_suspension` advances it by at most one step in each pass:
+
     awake ──spec.suspended──▶ Flushing ──complete, blocked or too slow──▶ Stopping ──no broker is alive──▶ Suspended
       ▲                                                                                                       │
       └──────all brokers run, or the wait has ended────── Waking ◀──────────spec.suspended is unset───────────┘
@@ -37,7 +41,9 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World, is_paused
 
 FLUSH_TIMEOUT_MS: Final = 600_000
+"""After this time in Flushing, the brokers are stopped although the flush is incomplete."""
 FLUSH_BLOCKED_TIMEOUT_MS: Final = 20_000
+"""The brokers are stopped earlier if the flush reports problems and makes no progress for this long."""
 STOP_TIMEOUT_MS: Final = 120_000
 """After this time, unsetting `spec.suspended` wakes a Cluster although some of its brokers have not stopped."""
 KEEP_ROLES_MS: Final = 30_000
@@ -45,7 +51,7 @@ KEEP_ROLES_MS: Final = 30_000
 WAKE_TIMEOUT_MS: Final = 600_000
 """How long after the first broker has woken the others count as failed. It also limits the wait for the first broker."""
 _POLL_INTERVAL_MS: Final = 2_000
-# These problems follow from the absence of the brokers, unless they need a user.
+# Stopped brokers cause these problems, so they are expected during a suspension unless a user must act on them.
 _EXPECTED: Final = frozenset(
     {
         Reason.CREATING,
@@ -72,7 +78,11 @@ class SuspensionOutcome:
 
 
 def restrict(world: World) -> World:
-    """Return the world as all other decisions must see it during a suspension."""
+    """Return the world as all other decisions must see it during a suspension.
+
+    While the brokers are stopped, none counts as live. During a wake they start one by one. The missing brokers then
+    count as `awaited` for `KEEP_ROLES_MS`, so that elections do not give all leaderships to the first broker that starts.
+    """
     suspension = world.suspension
     if suspension.is_stopped:
         return replace(world, live=(), storage={}, full_brokers=frozenset(), settled=False, gathered=False)
@@ -96,14 +106,19 @@ def decide_suspension(world: World) -> SuspensionOutcome:
     is_timed = new.phase not in (SuspensionPhase.AWAKE, SuspensionPhase.SUSPENDED)
     outcome = SuspensionOutcome(wake_at_ms=world.now_ms + _POLL_INTERVAL_MS if is_timed else None)
     if new != old:
-        outcome.actions.append(_store(state, new, _notices(world, new) if new.phase != old.phase else ()))
+        outcome.actions.append(
+            _suspension_patch(state, new, _notices(world, new) if new.phase != old.phase else ())
+        )
     elif new.phase == SuspensionPhase.FLUSHING:
         outcome.actions += _request_flush(world)
     return outcome
 
 
 def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspension:
-    """Return the next state. If `is_cluster_paused`, no broker may be stopped or started."""
+    """Return the next state. `is_wanted` is the Cluster's `spec.suspended`.
+
+    If `is_cluster_paused`, no broker may be stopped or started.
+    """
     old = world.suspension
     if old.phase == SuspensionPhase.STOPPING:
         if not world.alive:
@@ -121,15 +136,16 @@ def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspe
             )
         return _enter(world, SuspensionPhase.WAKING, brokers=_brokers_with_data(world))
     if is_wanted and not is_cluster_paused:
-        return _flush(world)
+        return _advance_flush(world)
+    # `brokers` is still set, so the cancelled flush had interrupted a wake. That wake resumes.
     if old.phase == SuspensionPhase.FLUSHING and old.brokers:
         return _enter(world, SuspensionPhase.WAKING)
     if not old.phase:
         return old
-    return _wake(world)
+    return _advance_wake(world)
 
 
-def _wake(world: World) -> Suspension:
+def _advance_wake(world: World) -> Suspension:
     """Follow a wake until all brokers run or the wait has ended. A cancelled flush ends at once."""
     old = world.suspension
     woke_at_ms = old.woke_at_ms  # Zero until the first broker has woken.
@@ -143,41 +159,45 @@ def _wake(world: World) -> Suspension:
     return old._replace(woke_at_ms=woke_at_ms)
 
 
-def _flush(world: World) -> Suspension:
+def _advance_flush(world: World) -> Suspension:
     """Begin the flush or follow it, and stop the brokers when there is nothing more to wait for."""
     assert world.cluster is not None
     old = world.suspension
     if not world.cluster.spec.get("tiering"):
-        return _stop(world, "")
+        return _enter_stopping(world, "")
     if not world.live:
+        # No broker can flush. If none has run since the last stop, no record is new, and the old `unflushed` still
+        # applies.
         has_run = bool(old.woke_at_ms or not old.stopped_at_ms)
-        return _stop(world, "no broker was running" if has_run and world.leases else old.unflushed)
+        return _enter_stopping(world, "no broker was running" if has_run and world.leases else old.unflushed)
     if old.phase != SuspensionPhase.FLUSHING:
         earlier = flush_of(world.state).id
         return _enter(world, SuspensionPhase.FLUSHING, earlier_flush=earlier, blocked_at_ms=0, pending=0)
     slices = (slice_ for sets in world.sets for slice_ in sets.slices)
     status = flush_status(world.cluster, world.state, world.leases, slices)
     if status is not None and status.is_complete and status.flush.id != old.earlier_flush:
-        return _stop(world, "")
+        return _enter_stopping(world, "")
     reasons = (
         "; ".join(status.reasons) if status and not status.is_complete else "no broker has started the flush"
     )
     if _has_passed(world, old.since_ms, FLUSH_TIMEOUT_MS):
-        return _stop(world, reasons)
+        return _enter_stopping(world, reasons)
     if status is None or not status.problems:
         return old._replace(blocked_at_ms=0, pending=0)
     # The flush reports problems. It gets more time for as long as each period lowers what is pending.
     if old.blocked_at_ms and not _has_passed(world, old.blocked_at_ms, FLUSH_BLOCKED_TIMEOUT_MS):
         return old
     if old.blocked_at_ms and status.pending >= old.pending:
-        return _stop(world, reasons)
+        return _enter_stopping(world, reasons)
     return old._replace(blocked_at_ms=world.now_ms, pending=status.pending)
 
 
-def _stop(world: World, unflushed: str) -> Suspension:
+def _enter_stopping(world: World, unflushed: str) -> Suspension:
     """Enter Stopping. `unflushed` says why the bucket may lack records, and is empty if there is no such reason."""
     old, now_ms = world.suspension, world.now_ms
     stopped_at_ms, carried_ms = old.stopped_at_ms, old.carried_ms
+    # Retention is delayed by the time for which the brokers were stopped. A new stop restarts that clock, and carries
+    # over the unused delay. If no broker has run since the previous stop, that stop simply continues.
     if old.woke_at_ms or not stopped_at_ms or world.live:
         awake_ms = now_ms - (old.woke_at_ms or now_ms)
         stopped_at_ms = now_ms
@@ -227,7 +247,7 @@ def _request_flush(world: World) -> list[Action]:
     return [Patch(CLUSTER, meta.name, meta.uid, _unchanged(meta.resource_version), (operation,))]
 
 
-def _store(state: ClusterState, suspension: Suspension, notices: tuple[Notice, ...]) -> Patch:
+def _suspension_patch(state: ClusterState, suspension: Suspension, notices: tuple[Notice, ...]) -> Patch:
     operation = _annotate(ANNOTATION_SUSPENSION, to_annotation(suspension), state.has_annotations)
     tests = _unchanged(state.resource_version)
     return Patch(CLUSTER_STATE, state.name, state.uid, tests, (operation,), notices=notices)

@@ -2,7 +2,10 @@
 
 A *flush* uploads all committed records to the bucket. A *request* is a unique value in an annotation of the Cluster.
 Brokers carry out the flush, and record its progress on the ClusterState and in their Leases. This module only writes the
-request and reads those records.
+request and reads that progress.
+
+The controller calls `flush_status`, which does no I/O. The command calls `request_flush`, which writes a request and polls
+the store until the flush is complete or blocked.
 """
 
 from __future__ import annotations
@@ -46,8 +49,9 @@ T = TypeVar("T")
 PENDING: Final = "Pending"
 """The phase of a request that no broker has started."""
 POLL_INTERVAL_S: Final = 0.25
+"""How often `request_flush` reads the phase of the flush from the ClusterState."""
 LIST_INTERVAL_S: Final = 2.0
-"""Interval between two searches for problems."""
+"""How often `request_flush` also lists the Leases, in which the brokers report their progress and problems."""
 _REUSE_S_PER_SLICE: Final = 0.1
 """A list of PartitionSets that shows no problem is reused for this long per slice, because a large list is slow."""
 
@@ -117,6 +121,7 @@ def _status(
     leases: Mapping[int, BrokerLease],
     sets: Iterable[PartitionSet],
 ) -> FlushStatus:
+    """Combine the reports of the brokers into the number of pending partitions and the problems of a flush."""
     if flush.phase == FlushPhase.COMPLETE:
         return FlushStatus(flush)
     purged = frozenset(state.purged_topic_ids if state is not None else ())
@@ -151,7 +156,7 @@ async def request_flush(
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while True:
-                former = status
+                previous_status = status
                 try:
                     status = await waiter.poll()
                 except Unavailable as error:
@@ -161,8 +166,8 @@ async def request_flush(
                 on_progress(status)
                 if status.is_complete:
                     break
-                has_progressed = status.pending < former.pending
-                is_still_blocked = bool(status.problems and former.problems) and not has_progressed
+                has_progressed = status.pending < previous_status.pending
+                is_still_blocked = bool(status.problems and previous_status.problems) and not has_progressed
                 if not is_still_blocked:
                     blocked_since = loop.time()
                 if status.problems and loop.time() - blocked_since >= blocked_timeout_s:
@@ -172,7 +177,11 @@ async def request_flush(
 
 
 class _Waiter:
-    """Follows one request. Any flush that starts after the request was stored serves it."""
+    """Stores one request and follows it for `request_flush`.
+
+    Another client may overwrite the request with its own. That does no harm, because any flush that starts after this
+    request was stored also uploads the records that the caller waits for.
+    """
 
     def __init__(self, store: ClusterStore, cluster: str, request: str) -> None:
         self._store = store
@@ -181,8 +190,8 @@ class _Waiter:
         # The flush that was current after the request had been stored, or None before that.
         self._earlier_id: str | None = None
         # The status as of the last list of Leases, and the loop time of the next list.
-        self._last = FlushStatus(FlushState())
-        self._list_at = 0.0
+        self._last_status = FlushStatus(FlushState())
+        self._next_list_at = 0.0
         # The last list of PartitionSets, and the loop time until which it may be reused.
         self._sets: list[PartitionSet] = []
         self._sets_expire_at = 0.0
@@ -204,10 +213,10 @@ class _Waiter:
         if flush.phase == FlushPhase.COMPLETE:
             return FlushStatus(flush)
         now = asyncio.get_running_loop().time()
-        if now >= self._list_at:
-            self._last = await self._read_progress(flush, state, now)
-            self._list_at = now + LIST_INTERVAL_S
-        return self._last._replace(flush=flush)
+        if now >= self._next_list_at:
+            self._last_status = await self._read_progress(flush, state, now)
+            self._next_list_at = now + LIST_INTERVAL_S
+        return self._last_status._replace(flush=flush)
 
     async def _repeat_request_if_lost(self, earlier_flush: FlushState) -> None:
         """Store the request again if another writer has replaced it with a value that starts no further flush."""

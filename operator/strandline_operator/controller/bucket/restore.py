@@ -1,6 +1,12 @@
 """The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.7). Pure.
 
-`strandline_cli.restore` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
+A new Cluster with `spec.bootstrap.fromBucket` takes over the topics that an earlier cluster has left in the bucket.
+`strandline_cli.restore` does that work. It communicates with the controller only through the `RestoreStatus` on the
+ClusterState:
+
+    1. The controller creates the ClusterState with the phase Pending (`initial_status`), which is the request.
+    2. The restore records its progress there. Meanwhile Topics wait (`holds`), and the Cluster is not ready (`problems`).
+    3. The restore ends as Completed or Skipped, and Topics are applied as usual.
 """
 
 from __future__ import annotations
@@ -44,7 +50,10 @@ _EVENTS: Final = {
 
 
 def initial_status(world: World) -> RestoreStatus | None:
-    """Return the status for a new ClusterState. A cluster that has run before is newer than its bucket."""
+    """Return the restore status with which to create the ClusterState, or None if there is to be no restore.
+
+    A cluster that has run before is never restored, because its own data is newer than the bucket.
+    """
     cluster = world.cluster
     if cluster is None or BootstrapSpec.of(cluster.spec).from_bucket == NEVER:
         return None
@@ -78,7 +87,7 @@ def _may_start_empty(world: World) -> bool:
 
 
 def topic_problem(world: World) -> Problem:
-    """Return the problem of a Topic that the restore `holds`."""
+    """Return the problem that a Topic reports while `holds` is true for it."""
     if _may_start_empty(world):
         return Problem(Reason.CREATING, "waiting for the Cluster to check its bucket")
     message = "waiting for the Cluster's restore from the bucket"
@@ -96,7 +105,8 @@ def holds(world: World, topic: Topic) -> bool:
         return False
     if is_restoring(world):
         return True
-    # A topic that opted out after its first uploads is restored with tiering. Its leaders must find these records first.
+    # A topic may have turned tiering off after some of its records were uploaded. The restore creates it with tiering on,
+    # and its leaders must find those records in the bucket before the Topic turns tiering off again.
     has_opted_out = topic.config.get("remote.storage.enable", "").lower() == "false"
     if not has_opted_out or not is_restored(world.state):
         return False

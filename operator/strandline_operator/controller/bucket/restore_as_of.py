@@ -1,7 +1,10 @@
-"""The problems that concern a restore to an earlier time, `spec.bootstrap.asOf` (design 7.9). Pure.
+"""Reports the two problems of a restore to an earlier time, `spec.bootstrap.asOf` (design 7.9). It does no I/O.
 
-A Cluster reports an `asOf` that had no effect. A Topic reports a retention that is not applied, because it would again
-delete the records that the restore has brought back.
+`asOf` applies only when a new Cluster is restored from the bucket. A user who sets it on a running Cluster may believe
+that the data was rolled back, so the Cluster reports that nothing has changed.
+
+Such a restore can bring back records that a short retention had deleted. If the Topic still declares that retention,
+applying it would delete the records again. The retention is therefore not applied, and the Topic reports that.
 """
 
 from __future__ import annotations

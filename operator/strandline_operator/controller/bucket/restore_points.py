@@ -1,4 +1,10 @@
-"""Describes the newest restore point for the Cluster's status (design 7.8). Brokers take the points."""
+"""Describes the newest restore point for the Cluster's status (design 7.8). Brokers take the points.
+
+Partitions upload their records independently, so the bucket may hold only a part of a transaction. A *restore point* is a
+consistent state of the partitions to which a restore can return without splitting transactions. The brokers record the
+newest point on the ClusterState. This module tells the user to which time a restore would return, or why there is no such
+point.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +25,7 @@ def point_status(world: World) -> dict[str, Any] | None:
     if not points.interval_ms:
         return None
     status: dict[str, Any] = {"intervalSeconds": math.ceil(points.interval_ms / 1000)}
-    obstacle = _obstacle(world)
+    obstacle = _why_point_is_unusable(world)
     if obstacle:
         message = f"{obstacle}, so a restore may split transactions"
     else:
@@ -38,7 +44,7 @@ def point_status(world: World) -> dict[str, Any] | None:
     return status | {"message": message}
 
 
-def _obstacle(world: World) -> str:
+def _why_point_is_unusable(world: World) -> str:
     """Return why the stored point cannot be promised, or an empty string.
 
     The controller checks this itself, because there may be no running broker that could withdraw the point.

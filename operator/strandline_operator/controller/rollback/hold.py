@@ -4,8 +4,10 @@ After the store was restored from a backup, the brokers *write back* their newer
 do not write back the Cluster, Topics and Users from which that state was derived. Those objects may still be old, and
 applying them would undo the recovery. For example, an old Topic may have a shorter retention, which would delete records.
 
-A *difference* is a sentence that describes one such change. During the hold, the controller makes none of these changes.
-The hold ends when the objects agree with the brokers' state, or when an administrator accepts the incident.
+The *hold* is the period after the write-back in which the controller makes no such change. It reports each change as a
+*difference*, a sentence such as "spec.replicas changes from 5 to 3". The hold ends when the objects agree with the
+brokers' state. An administrator can also end it by *accepting* the objects as they are, with an annotation on the Cluster
+that names the *incident*, which is the id of this recovery.
 
 `topic_hold` compares the Topics, and `user_hold` the Users. `hold_guard` stops a decision that ignores the hold.
 """
@@ -37,6 +39,8 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import tenants
 from strandline_operator.controller.world import World
 
+# These limits keep a condition's message short: the number of differences in it, and the characters of one difference and
+# of one value.
 _LISTED_DIFFERENCES: Final = 20
 _MAX_DIFFERENCE_LENGTH: Final = 1_000
 _MAX_VALUE_LENGTH: Final = 300
@@ -52,7 +56,12 @@ class HoldOutcome(NamedTuple):
 
 
 def restrict(world: World) -> World:
-    """Return the world as all other decisions must see it: with the brokers and the defaults of the newest Cluster."""
+    """Return the world as all other decisions must see it during a hold.
+
+    The stored Cluster may come from the backup. Its number of brokers, its config, and its cordoned and drained brokers
+    are therefore replaced with those that the brokers last saw. An old `spec.replicas`, for example, then removes no
+    broker.
+    """
     if world.cluster is None:
         return world
     newest = newest_cluster(world.recovery.hold)
@@ -79,7 +88,11 @@ def newest_cluster(hold: Hold | None) -> Cluster | None:
 
 
 def decide_hold(world: World, topic_differences: Sequence[str], *, is_rewriting: bool) -> HoldOutcome:
-    """End or report the hold. `is_rewriting` means that Topics of Kafka clients still have their old specs."""
+    """Return the write that ends the hold, or the problem that says why it continues.
+
+    `topic_differences` comes from `topic_hold.differences`. `is_rewriting` means that some Topics that Kafka clients
+    created still have their specs from the backup, which `topic_hold` is about to replace.
+    """
     recovery = world.recovery
     if not recovery.is_held or world.cluster is None:
         return HoldOutcome()

@@ -1,7 +1,13 @@
-"""Notices AccessRules that disappear although Strandline has not removed them (design section 11.9). Pure.
+"""Notices AccessRules that disappear although Strandline has not removed them (design section 11.9). It does no I/O.
 
-The evidence is only what this process has seen in the store. `last_valid` and `client_users` keep evidence that outlasts
-the process, for invalid Users and for the users of Kafka clients.
+An AccessRules object stores the ACLs and quotas that the brokers enforce. If such an object is deleted by mistake,
+clients lose their permissions or their limits. The controller of Users keeps an `AccessMemory` for two purposes:
+
+    - It remembers the AccessRules of each User, so that a later pass can tell lost rules from rules that never existed.
+    - It warns with an Event when AccessRules that Kafka clients created are deleted, because no manifest restores those.
+
+This memory ends with the process. `last_valid` and `client_users` keep evidence that outlasts a restart, for invalid
+Users and for the users that Kafka clients created.
 """
 
 from __future__ import annotations
@@ -16,6 +22,7 @@ from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.users.last_valid import LastValid
 from strandline_operator.controller.users.user_plans import Plan, Stored
 
+# Limits the memory that a mass deletion takes between two passes. The Event omits further deletions.
 _MAX_DELETED_RULES: Final = 1_000
 
 
@@ -39,6 +46,7 @@ class AccessMemory:
                 continue  # The User is gone, so its AccessRules are expected to disappear.
             uid = plan.user.uid
             rules = stored.rules_of(key, uid)
+            # A plan whose `rules` is None keeps the stored rules, so those must continue to exist.
             needs_rules = plan.rules is None or bool(plan.rules or plan.quotas)
             if not needs_rules:
                 rules_by_uid[uid] = plan.last_valid

@@ -1,5 +1,8 @@
 """Compares the partitions that topics had with those in the store (design section 11.9). Pure.
 
+The partitions of a topic are stored in one or more PartitionSets, its *slices*. If a slice is deleted by mistake, the
+topic looks as if it were new or smaller. This module keeps the controller from acting on that appearance.
+
 A partition is *lost* if its PartitionSet has disappeared although its topic was not deleted. Three witnesses can know that:
 
     witness                 knows                               lacks
@@ -8,7 +11,8 @@ A partition is *lost* if its PartitionSet has disappeared although its topic was
     the recorded status     Topic objects and internal topics   topics without a Topic
 
 A lost partition is never created again, because it would start empty while the brokers have its records. An administrator
-either lets the brokers write their copies back, or *abandons* a topic, which frees its name. Both are incidents in
+either lets the brokers write their copies of the slices back, or *abandons* a topic, which frees its name. Each choice
+has an id, called an *incident*. The administrator chooses by putting that id into the Cluster's annotation
 `strandline.io/accept`.
 """
 
@@ -82,7 +86,11 @@ class _RecordedTopic(NamedTuple):
 
 
 def find_loss(world: World, name: str) -> Loss | None:
-    """Return the lost partitions of the topic with this name, if it has any."""
+    """Return the lost partitions of the topic with this name, or None if it has lost none.
+
+    This combines the three witnesses in the module's table: `reported` comes from the brokers, `vanished` from the
+    controller's view, and `recorded` from a status.
+    """
     stored, topic = world.live_sets(name), world.owner(name)
     reported = _missing_slices(world, world.reported_slices.get(name, ()), stored)
     vanished = _missing_slices(world, world.vanished_by_name.get(name, ()), stored)
@@ -128,7 +136,11 @@ def _missing_slices(world: World, slices: Iterable[LostSlice], stored: TopicSets
 
 
 def _count_partitions(slices: Iterable[LostSlice], topic_id: UUID) -> int:
-    """Count a topic's partitions in slices that several witnesses may list, some before the topic grew."""
+    """Count the partitions of a topic in these lost slices.
+
+    Several witnesses may list the same slice, and some may have seen it before the topic grew. Each slice therefore
+    counts once, with its largest size.
+    """
     sizes: dict[int, int] = {}
     for lost in slices:
         if lost.topic_id == topic_id:
@@ -173,12 +185,16 @@ def omitted_partitions(world: World) -> int:
 
 
 def _is_current(world: World, report: LossReport) -> bool:
-    """Return whether the store confirms a part of a report, which may be a few seconds old."""
+    """Return whether the store still lacks a slice of a broker's report. A report may be a few seconds out of date."""
     return any(_missing_slices(world, [lost], world.live_sets(lost.topic_name)) for lost in report.slices)
 
 
 def offline_count(world: World, loss: Loss) -> int:
-    """Count the lost partitions, and those of later slices, which brokers do not serve even with a live leader."""
+    """Return how many partitions a loss makes unavailable.
+
+    Brokers do not serve the slices after a missing one. The partitions of those slices are therefore added to the lost
+    partitions if they have a live leader, which would otherwise make them look available.
+    """
     if loss.stored is None:
         return loss.missing
     count = loss.missing

@@ -2,12 +2,15 @@
 
 After the store was restored from a backup, the brokers may have a newer state than the store. A recovery has these steps:
 
-1. The controller begins an *incident*. Each broker freezes its *view* of the cluster, and announces the view in its Lease.
+1. The controller begins an *incident*, which is one recovery with a unique id. Each broker *freezes* its *view*, its cached
+   copy of the cluster's objects, so that the older store cannot overwrite it. The broker announces the view in its Lease.
    A view has *evidence* if its broker has itself seen that the store is older.
 2. When all brokers have announced, the controller takes the history of the newest view. The brokers that share this history
    are the *witnesses*. An administrator can instead *choose* a broker, and the controller then waits for no other broker.
 3. For each kind of object, the controller names the witness with the newest copies as the *donor*, which writes them back.
 4. The donors record their own progress, and the last one starts the hold (see `hold`).
+
+An *era* is a counter that rises when a recovery writes state back, so it tells state before and after a recovery apart.
 
 Until the hold, the controller makes no other decision. `strandline_cluster.model.recovery` defines the records, and design
 section 11.5 has the rules.
@@ -55,6 +58,8 @@ _Views = Mapping[int, FrozenView]
 def is_recovering(world: World) -> bool:
     """Return whether the store is older than the brokers' state, or has lost a cluster whose volumes may exist."""
     cluster = world.cluster
+    # A Cluster without a ClusterState and without an id looks new. If brokers' volumes exist nevertheless, the store has
+    # lost the cluster, and the controller must not start an empty one on those volumes.
     looks_new = world.state is None and cluster is not None and not cluster.status.get("clusterId")
     if looks_new and world.has_volumes:
         return True
@@ -62,7 +67,7 @@ def is_recovering(world: World) -> bool:
 
 
 def decide_recovery(world: World) -> list[Action]:
-    """Return the next write of the recovery, if one is due."""
+    """Return the next write of the recovery, or an empty list while the controller waits for the brokers."""
     cluster, recovery = world.cluster, world.recovery
     if cluster is None or cluster.meta.deletion_timestamp is not None:
         return []
@@ -117,7 +122,10 @@ def _highest_era(world: World) -> int:
 
 
 def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Action:
-    """Return the write that makes all brokers freeze their views."""
+    """Return the write that begins a new incident, which makes all brokers freeze their views.
+
+    The caller passes a `lost_phase` to recover lost PartitionSets. The default begins a recovery from an older store.
+    """
     assert world.cluster is not None
     # A restored store repeats UIDs and versions, so the time keeps an annotation in Git from matching a later incident.
     seed = f"{world.cluster.uid} {world.now_ms} {world.recovery.incident}"

@@ -1,5 +1,9 @@
 """Compares Topics with the recovered PartitionSets during a hold (see `hold`). Pure.
 
+After the store was restored from a backup, the brokers have written their newer PartitionSets back, but the Topics may
+still be old. Applying an old Topic could shorten a retention or delete a topic. The *hold* is the period in which the
+controller prevents that, and an *incident* is the id of the recovery that led to it.
+
 A Topic that differs from its PartitionSets is not applied, and reports its differences until its manifest is corrected.
 
 A Topic that a Kafka client created has no manifest. The controller therefore *rewrites* its spec from its PartitionSets,
@@ -41,7 +45,7 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
         return None
     sets = world.live_sets(topic.topic_name)
     if needs_rewrite(world, topic):
-        return Outcome([_rewrite(world, topic, sets)])
+        return Outcome([_rewrite_action(world, topic, sets)])
     if not topic.deleting and find_loss(world, topic.topic_name) is not None:
         return None  # The usual rules neither adopt nor change a topic that has lost partitions.
     changes = _changes(world, topic, sets)
@@ -57,7 +61,10 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
 
 
 def permit_if_current(world: World, topic: Topic, action: Action) -> Action:
-    """Mark an action of a Topic as permitted during the hold, if the backup cannot be the cause of the action."""
+    """Return the action, marked as permitted during the hold if the backup cannot be its cause.
+
+    Without the mark, the writer rejects an action that deletes a topic or changes its config (see `hold_guard`).
+    """
     if not world.recovery.is_held or not isinstance(action, Patch):
         return action
     if deletes_topic(action) and _is_rewritten(world, topic):
@@ -169,7 +176,7 @@ def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
             yield describe_change(name, current.get(name), declared.get(name))
 
 
-def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
+def _rewrite_action(world: World, topic: Topic, sets: TopicSets | None) -> Action:
     """Return the write that copies the recovered values into a Topic, or that removes the Topic of a deleted topic."""
     unchanged = (("/metadata/resourceVersion", topic.resource_version),)
     if sets is None and was_deleted(world, topic):

@@ -1,5 +1,9 @@
 """Keeps restored Users from changing the recovered ACLs, quotas and group configs during a hold (see `hold`).
 
+After the store was restored from a backup, the brokers have written their newer ACLs back, but the Users may still be
+old. Applying an old User could grant a revoked permission or remove a new one. An administrator must still be able to
+revoke access during the hold, so the rule depends on what has happened to the User since the restore:
+
     the User is                 its ACLs
     as restored, or missing     stay, because the backup may lack newer permissions
     edited during the hold      lose the Allow rules that the spec lacks, and gain its Deny rules
@@ -29,7 +33,11 @@ class _Version(NamedTuple):
 
 
 class UserHold:
-    """The hold of one era. Create it after the Users were listed in that era."""
+    """Remembers the Users as they were restored, in order to recognize edits and deletions during one hold.
+
+    `era` is the counter that identifies the recovery. Create the object only after the Users were listed in that era,
+    because it takes the first version that it sees of each User for the restored one.
+    """
 
     def __init__(self, era: int) -> None:
         self.era = era
@@ -43,8 +51,9 @@ class UserHold:
     def restrict(
         self, plans: dict[str, Plan], stored: Mapping[str, StoredRules], listed: frozenset[str]
     ) -> list[str]:
-        """Replace the plans that the hold affects, and return the differences.
+        """Replace the entries of `plans` that the hold affects, and return a sentence for each change that is held back.
 
+        A plan holds the ACLs, quotas and group configs that a User should get, and `stored` holds those that it has now.
         `listed` holds the namespaces whose Users were known when the plans were made.
         """
         self._forget_removed_users(plans, stored)

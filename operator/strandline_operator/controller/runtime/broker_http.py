@@ -1,4 +1,9 @@
-"""Reads JSON documents from the brokers' HTTP ports."""
+"""Reads JSON documents from the brokers' HTTP ports.
+
+Some facts, such as the sizes of topics, change too often to be written to the cluster store. `health_poller`,
+`tier_poller` and `record_checks` request them from the brokers instead. They share one `BrokerHttp` for each Cluster,
+which limits the time, the size and the number of their requests, so that a faulty broker cannot exhaust the operator.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +17,11 @@ import orjson
 from strandline_cluster.model import BrokerLease, Endpoint
 
 TIMEOUT_S: Final = 5.0
+"""The time limit of one request, including the response's body."""
 CONCURRENCY: Final = 16
+"""The number of requests that one client sends at the same time."""
 MAX_RESPONSE_BYTES: Final = 16 << 20
-_PIECE_BYTES: Final = 1 << 16
+_CHUNK_BYTES: Final = 1 << 16
 
 
 class BrokerHttp:
@@ -25,10 +32,14 @@ class BrokerHttp:
     ) -> None:
         self._endpoint_of = endpoint_of
         self._timeout_s = timeout_s
-        self._limit = asyncio.Semaphore(CONCURRENCY)
+        self._request_slots = asyncio.Semaphore(CONCURRENCY)
 
     async def fetch(self, lease: BrokerLease, path: str) -> Any:
-        """Return the document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
+        """Return the JSON object at a path of a broker, or None if the broker lacks the path, as an older version may.
+
+        Raises OSError if the broker cannot be reached in time, and ValueError if its response is an error or is
+        malformed.
+        """
         endpoint = self._endpoint_of(lease)
         if endpoint is None:
             raise ConnectionError("the broker has no HTTP port")
@@ -41,15 +52,15 @@ class BrokerHttp:
         try:
             # The request follows no redirects and ignores proxy environment variables.
             async with (
-                self._limit,
+                self._request_slots,
                 aiohttp.request("GET", url, allow_redirects=False, timeout=timeout) as response,
             ):
                 if response.status == 404:
                     return None
                 if response.status != 200:
                     raise ValueError(f"status {response.status}")
-                async for piece in response.content.iter_chunked(_PIECE_BYTES):
-                    body += piece
+                async for chunk in response.content.iter_chunked(_CHUNK_BYTES):
+                    body += chunk
                     if len(body) > MAX_RESPONSE_BYTES:
                         raise ValueError("the response is too long")
         except aiohttp.ClientError as error:

@@ -1,5 +1,9 @@
 """Polls the brokers over HTTP for their problems, repairs and scrubs (design 4.1).
 
+A broker knows things that are not in the cluster store: its current problems, the replicas that it repairs, and when it
+last *scrubbed* each topic, that is, verified the stored data. The poller passes these reports to the controller, which
+shows them in the statuses of the Cluster and its Topics.
+
 A *round* requests one report from every live broker. A broker that does not respond keeps its last report. After
 `SILENT_AFTER_S` without a response the broker is *silent*, and the statuses say that its problems are unknown.
 """
@@ -23,12 +27,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 10.0
+"""The usual time between two rounds."""
 MIN_INTERVAL_S: Final = 0.5
 """The shortest time between two rounds. A Lease that announces a failing bucket operation starts a round early."""
 SILENT_AFTER_S: Final = 30.0
-"""Covers the time between a broker's start and that of its HTTP port."""
+"""How long requests may fail before a broker counts as silent. A broker that starts needs time to open its HTTP port."""
 VERIFIED_EVERY: Final = 6
-"""The times of scrubs have a row for each topic, so only one poll in this many requests them."""
+"""Only every sixth round requests the times of the last scrubs, because they add a row for each topic to the response."""
 
 Fetch = Callable[["BrokerLease", str], Awaitable[Any]]
 """Returns a broker's JSON document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
@@ -36,7 +41,7 @@ Fetch = Callable[["BrokerLease", str], Awaitable[Any]]
 
 @dataclass(slots=True)
 class _Polled:
-    """What is known about one incarnation of a broker."""
+    """What is known about one incarnation of a broker, which is one run of its process. A restart discards this state."""
 
     incarnation: str
     report: Report | None = None
@@ -58,11 +63,11 @@ class HealthPoller:
         self._brokers: dict[int, _Polled] = {}
         self._rounds = 0
         # Whether there has been a round after which every broker had responded or was silent.
-        self._is_known = False
+        self._has_complete_round = False
 
     async def run(self) -> None:
         """Poll until cancelled. Never raises because of a broker."""
-        announced = asyncio.Event()
+        bucket_failure_changed = asyncio.Event()
 
         def on_change(change: Change) -> None:
             old, new = change.old, change.new
@@ -71,7 +76,7 @@ class HealthPoller:
                 and isinstance(new, BrokerLease)
                 and old.storage.failing != new.storage.failing
             ):
-                announced.set()
+                bucket_failure_changed.set()
 
         stop_listening = self._controller.view.on_change(on_change)
         try:
@@ -79,8 +84,8 @@ class HealthPoller:
                 await asyncio.sleep(MIN_INTERVAL_S)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL_S - MIN_INTERVAL_S):
-                        await announced.wait()
-                announced.clear()
+                        await bucket_failure_changed.wait()
+                bucket_failure_changed.clear()
                 await self.poll()
         finally:
             stop_listening()
@@ -101,8 +106,8 @@ class HealthPoller:
             polled.report is not None or polled.is_silent(now) for polled in self._brokers.values()
         )
         if view.fresh_since is not None and are_all_accounted_for:
-            self._is_known = True
-        if self._is_known:
+            self._has_complete_round = True
+        if self._has_complete_round:
             reports = [polled.report for polled in self._brokers.values() if polled.report is not None]
             self._controller.reports.set_health(Health.of(reports, silent))
 

@@ -1,10 +1,15 @@
-"""Feeds a LivenessTracker from a view of one Cluster's Leases, and lists the Leases when the tracker needs a list.
+"""Tells the controller which brokers are alive, by following the Leases that the brokers renew.
 
-A broker is dead when this process has seen no renewal of its Lease for the Lease's duration. Time in which the process
-could not have seen a renewal, because it was paused or the store was unavailable, is *discounted*.
+A `LivenessTracker` makes the decisions but does no I/O. The monitor passes it every change of a Lease. A watch can lag,
+so a missing renewal alone proves nothing. When a Lease seems to have expired, the tracker therefore asks for a fresh list
+of the Leases, which the monitor requests from the store.
 
-Every controller has a monitor. A standby operator runs a monitor without a controller. On takeover, it hands its
-`Observation` to the new controller. If a broker and the active operator fail together, their Leases therefore expire at the
+A broker is dead when this process has seen no renewal of its Lease for the Lease's duration. If the process was paused or
+the store was unavailable, the process could not have seen a renewal. Such time is *discounted*: it does not count towards
+any broker's deadline.
+
+Every controller has a monitor. A standby operator runs a monitor without a controller, and hands its `Observation` to the
+new controller when it takes over. If a broker and the active operator fail together, their Leases therefore expire at the
 same time instead of one after the other (design section 4).
 """
 
@@ -27,7 +32,7 @@ logger = logging.getLogger(__name__)
 # A gap of more than twice this interval means that the process was paused (SIGSTOP, CPU starvation). It could not have
 # seen renewals, so the gap does not count against any broker.
 CLOCK_INTERVAL_S: Final = 0.5
-# Shorter pauses are normal: a decision about very many partitions takes a second.
+# A longer pause is logged as a warning. Shorter ones are normal: a decision about very many partitions takes a second.
 LONG_PAUSE_S: Final = 5.0
 
 
@@ -63,6 +68,8 @@ class LeaseMonitor:
         self._view = view
         self._monotonic = monotonic
         self._on_change = on_change
+        # Makes `_list_when_due` compute the time of the next list again. A changed Lease and `wake` set the event, and
+        # `_list_when_due` clears it before each computation.
         self._wake = asyncio.Event()
         # The view's `fresh_since` at the last check. It changes when the store was unavailable.
         self._fresh_since: float | None = None
@@ -95,6 +102,8 @@ class LeaseMonitor:
         self._fresh_since = self._view.fresh_since
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
+        # After a start or an outage of the store, every broker gets a whole Lease duration. After a takeover, the
+        # standby's deadlines continue, and only the gap between the two monitors is discounted.
         if self._resume_from is None:
             self.liveness.reset_deadlines(now)
         else:

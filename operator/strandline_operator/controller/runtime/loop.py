@@ -2,6 +2,9 @@
 
 All state is in the store, so a controller may be killed at any moment and another one continues.
 
+The controller reads the store through a *view*, a cache that watches keep current. Where a lagging watch could cause a
+wrong decision, the controller first *lists* the objects, which reads them from the store again.
+
 A *pass* takes a snapshot of the cluster (a `World`), calls `decide`, and writes the resulting actions. Topics share
 placement and limits, so one pass decides about all changed topics together. The work queue determines when a pass runs and
 which of its writes are sent. Its keys have three priorities:
@@ -11,7 +14,12 @@ which of its writes are sent. Its keys have three priorities:
     STATUS    one key per Topic status. After a write the key is delayed for 15 s, unless a condition flips, because
               counters that change constantly would keep an API server busy.
 
+A condition *flips* when it changes in a way that a user may be waiting for, as opposed to a new count in its message.
+
 Rebalances are planned from a second queue, because a plan can take seconds.
+
+A *recovery* follows when the store was restored from a backup and is older than the brokers' state. It starts a new *era*,
+and is followed by a *hold*, in which possibly outdated objects are not applied (see `rollback.hold`).
 """
 
 from __future__ import annotations
@@ -103,9 +111,15 @@ MIN_RETRY_S = 0.02
 _PASS = Key(CLUSTER, "", "", "pass")
 # While this key is ready, the writes of Topics yield to the next pass.
 _ELECT = Key(CLUSTER, "", "", "elect")
+# Becomes ready at the time for which the last decision has requested another pass.
 _DEADLINE = Key(CLUSTER, "", "", "deadline")
+# Becomes ready when the next batch of leaderships may return to their preferred replicas.
 _PREFERRED_LEADERS = Key(CLUSTER, "", "", "leaders")
-# These keys also serve as timers. While one of them is delayed, `_observe` restricts the decisions.
+# These keys also serve as timers. While one of them is delayed, `_observe` restricts the decisions:
+#   _PLACEMENT       New partitions wait for brokers that have not started yet (`PLACEMENT_WAIT_S`).
+#   _GATHERING       Partitions are not spread over new brokers while others are missing (`GATHERING_S`).
+#   _EARLY_PURGE     No further deleted topic is purged early to free a full disk (`EARLY_PURGE_INTERVAL_S`).
+#   _TOPIC_STATUSES  The statuses of Topics are not written (`AFTER_ELECTIONS_S`).
 _PLACEMENT = Key(CLUSTER, "", "", "placement")
 _GATHERING = Key(CLUSTER, "", "", "gathering")
 _EARLY_PURGE = Key(CLUSTER, "", "", "purge")
@@ -213,7 +227,11 @@ class Controller:
         return self._leases.liveness
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
-        """Move a broker's leaderships now instead of after its Lease expires. `incarnation` protects a successor."""
+        """Move a broker's leaderships now instead of after its Lease expires, because its process is known to have ended.
+
+        `incarnation` identifies the process that ended, so that a late call does not affect a broker that has restarted
+        since.
+        """
         self.liveness.process_ended(broker_id, incarnation)
         self._enqueue(_ELECT)
 
@@ -336,7 +354,11 @@ class Controller:
             await self._queue.wait()
 
     async def _pass(self, applied: Applied) -> None:
-        """Decide and write once."""
+        """Decide once and write the result, recording the outcome in `applied`.
+
+        The actions are written first. Statuses follow when the actions make no more progress, or after
+        `STATUS_DELAY_MAX_S`. Planning and the writes in `Decision.later` wait for a pass that has nothing else to write.
+        """
         world = await self._observe_after_lists()
         if world.recovery.is_held and world.recovery.era != self._listed_era:
             return  # The hold began during this pass, and its event has enqueued the next one.
@@ -400,7 +422,12 @@ class Controller:
             self._plans.add(key)
 
     async def _follow_recovery(self) -> None:
-        """List instead of relying on watches, which may hang after a restore of the store. Raises Unavailable."""
+        """List the objects again during and after a recovery. Raises Unavailable if a list fails.
+
+        Watches may hang after the store was restored from a backup. During the recovery, every pass therefore lists the
+        Cluster and its ClusterState. When a new era has begun, the Topics, PartitionSets and Rebalances are listed once
+        as well.
+        """
         view = self.view
         if is_store_older(view.state, view.leases):
             self._queue.add_after(_DEADLINE, RECOVERY_POLL_S)
@@ -422,7 +449,11 @@ class Controller:
         self._was_recovering = is_store_older(view.state, view.leases)
 
     async def _list_for_new_losses(self, decision: Decision) -> bool:
-        """List before a loss is reported, because a slow watch looks the same. Return whether to decide again."""
+        """Confirm newly lost PartitionSets with a list, and return whether the decision must be discarded.
+
+        A PartitionSet that a slow watch has not delivered looks the same as a lost one. The first decision that shows a
+        loss is therefore not applied. If the loss is real, the next pass finds it again and reports it.
+        """
         lost = frozenset(decision.cache.losses)
         has_new_loss = not lost <= self._listed_losses
         if has_new_loss:
@@ -487,7 +518,11 @@ class Controller:
             self._queue.add_after(_DEADLINE, max(MIN_RETRY_S, remaining_s))
 
     def _decide(self, world: World) -> Decision:
-        """Decide incrementally, and periodically verify the result against a full decision."""
+        """Return the decision for a pass, reusing cached results for the topics that have not changed.
+
+        A fault in that cache would otherwise last until a restart. Every `check_interval_s`, the decision is therefore
+        also computed without the cache, and that result wins if the two differ.
+        """
         decision = decide(world, self._cache)
         if self._monotonic() >= self._checked_at + self._check_interval_s:
             self._checked_at = self._monotonic()

@@ -1,4 +1,9 @@
-"""Builds the controllers of one Cluster. Kopf's daemon and `strandline dev` both run exactly this set."""
+"""Builds the controllers of one Cluster. Kopf's daemon and `strandline dev` both run exactly this set.
+
+The operator and the development command differ only in the `Environment` that they pass to `build_controllers`. The
+result is a set of tasks: the Cluster's main controller, the controller of its Users, three pollers that query the brokers
+over HTTP, and one task for each further kind of object that has a reconciler.
+"""
 
 from __future__ import annotations
 
@@ -26,21 +31,34 @@ Tasks = dict[str, Callable[[], Coroutine[Any, Any, None]]]
 
 
 class Environment(NamedTuple):
-    """What differs between Kubernetes and `strandline dev`. The controllers' constructors describe the fields."""
+    """What differs between Kubernetes and `strandline dev`."""
 
+    # The objects in the Cluster's namespace.
     store: ClusterStore
+    # Publishes an Event. It must not block.
     notify: Callable[[Notice], None]
+    # Gives access to the passwords of Users.
     passwords: Passwords
+    # Returns how a User's clients connect to the Cluster.
     connection: Callable[[Cluster], Connection | None]
+    # Returns a broker's HTTP endpoint, or None if it has none.
     http_endpoint: Callable[[BrokerLease], Endpoint | None]
+    # The default of `auto.create.topics.enable` for a new cluster.
     auto_create_topics: bool
     monotonic: Callable[[], float] = time.monotonic
+    # The time between two polls of the topics' sizes.
     poll_interval_s: float = tier_poller.INTERVAL_S
+    # Returns the store of a tenant, which is another namespace that may declare Topics and Users.
     open_store: Callable[[str], ClusterStore] | None = None
+    # Called with a namespace that is no longer a tenant.
     dismiss: Callable[[str], None] = lambda _: None
+    # What this process saw of the brokers' Leases while it was a standby.
     observed: Observation | None = None
+    # Receives the duration of each pass of the controller, and whether the pass failed.
     on_pass: Callable[[float, bool], None] = lambda _duration_s, _failed: None
+    # Receives the controller of Users as soon as it is built.
     on_users: Callable[[UserController], None] = lambda _: None
+    # Reports whether brokers' volumes exist, which tells a new cluster from one whose store was lost.
     has_volumes: Callable[[], Awaitable[bool]] | None = None
 
 

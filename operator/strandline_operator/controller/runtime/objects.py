@@ -1,7 +1,11 @@
 """Runs a reconcile function for every object of one kind, for kinds whose objects do not depend on each other.
 
-The function returns an `Outcome`, and this module does the rest: the watch, the work queue, retries and the status. An
-exception becomes the object's `InternalError` condition and is retried with backoff.
+`manager` starts `run_objects` for each kind that names a reconciler in `KINDS`. The reconcile function receives one
+object and returns an `Outcome`. This module does the rest: it watches the objects, queues the changed ones, and writes
+their statuses.
+
+If the function raises a StoreError, it is retried with backoff and the status stays as it is. Any other exception is
+retried too, and also becomes the object's `InternalError` condition.
 """
 
 from __future__ import annotations
@@ -44,6 +48,7 @@ async def run_objects(
     queue = WorkQueue(asyncio.get_running_loop().time, random.SystemRandom())
 
     def enqueue(change: Change) -> None:
+        # A change of only the status is not substantial. Reacting to it would reconcile again after each status write.
         if not change.substantial:
             return
         affected: Iterable[object] = view.objects(kind).values() if change.kind == CLUSTER else [change.new]

@@ -1,7 +1,8 @@
-"""Requests from the leaders whether a topic has ever had a record.
+"""Finds out from the partitions' leaders whether a topic has ever had a record.
 
-An undelete is blocked if a new topic has taken the deleted topic's name. The controller may replace the new topic only if
-that topic has never had a record (see `topics.undelete`).
+A deleted topic can be brought back, or *undeleted*, until it is purged. A new topic may have taken its name meanwhile,
+for example because a client created it automatically. The controller may replace the new topic only if that topic has
+never had a record (see `topics.undelete`).
 
 The store does not have this fact. A partition has never had a record if its log ends at offset 0, whatever retention has
 deleted since. A topic counts as empty only if the current leader of every partition reports that.
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 1.0
+"""The time between two rounds. A *round* checks the topics that currently block an undelete."""
 MAX_TOPICS: Final = 64
 """The number of topics that one round checks. The others follow in later rounds."""
 
@@ -40,7 +42,7 @@ class RecordChecker:
         self._fetch = fetch
         self._now_ms = now_ms
         # The topics that are known to have had a record. That never changes, so they are not checked again.
-        self._written: dict[UUID, RecordCheck] = {}
+        self._nonempty_topics: dict[UUID, RecordCheck] = {}
         # The wall-clock time of each topic's last check, so that topics without a result take turns.
         self._tried_at_ms: dict[UUID, int] = {}
 
@@ -53,9 +55,11 @@ class RecordChecker:
     async def poll(self) -> None:
         """Run one round. It sends no request unless an undelete waits."""
         wanted = {sets.topic_id: sets for sets in self._controller.topics_to_replace()}
-        self._written = {topic_id: check for topic_id, check in self._written.items() if topic_id in wanted}
+        self._nonempty_topics = {
+            topic_id: check for topic_id, check in self._nonempty_topics.items() if topic_id in wanted
+        }
         self._tried_at_ms = {topic_id: self._tried_at_ms.get(topic_id, 0) for topic_id in wanted}
-        unknown = [topic_id for topic_id in wanted if topic_id not in self._written]
+        unknown = [topic_id for topic_id in wanted if topic_id not in self._nonempty_topics]
         due = sorted(unknown, key=lambda topic_id: self._tried_at_ms[topic_id])[:MAX_TOPICS]
         checks = await asyncio.gather(*(self._check(wanted[topic_id]) for topic_id in due)) if due else []
         # An empty topic can get a record at any time, so such a result is reported only for this round.
@@ -64,10 +68,10 @@ class RecordChecker:
             if check is None:
                 continue
             if check.has_records:
-                self._written[topic_id] = check
+                self._nonempty_topics[topic_id] = check
             else:
                 empty[topic_id] = check
-        self._controller.reports.set_record_checks(self._written | empty)
+        self._controller.reports.set_record_checks(self._nonempty_topics | empty)
 
     async def _check(self, sets: TopicSets) -> RecordCheck | None:
         """Query the leaders of a topic. Return None if their reports are incomplete or malformed."""
@@ -96,7 +100,11 @@ class RecordChecker:
 
 
 def has_records(sets: TopicSets, rows_by_broker: Mapping[int, Rows]) -> bool | None:
-    """Return whether a topic has ever had a record, or None if a leader's report is missing. Raises `MALFORMED`."""
+    """Return whether a topic has ever had a record, according to the rows that its leaders have reported.
+
+    One partition with a record is enough for True. False needs a current report from the leader of every partition.
+    Otherwise the result is None, which means unknown. Raises one of the `MALFORMED` errors if a row is invalid.
+    """
     leader_rows = {
         (broker_id, row["partition"]): row
         for broker_id, rows in rows_by_broker.items()

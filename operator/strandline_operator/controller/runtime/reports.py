@@ -2,7 +2,8 @@
 
 The pollers, the Users' controller and the *platform* (the Kubernetes reconciler, or `strandline dev`) each observe
 something that the controller cannot read itself. They pass their latest observation to a `set_` method. If the
-observation can change a decision, the method requests a pass, in which the controller copies the fields into its `World`.
+observation can change a decision, the method requests a *pass*, which is one run of the control loop. The pass copies the
+fields into its `World`, the snapshot from which it decides.
 """
 
 from __future__ import annotations
@@ -43,15 +44,21 @@ class Reports:
         self.platform = Platform()
         # The brokers that have a process or will get one. None until the platform reports them.
         self.present: frozenset[int] | None = None
+        # The topics' sizes and their problems with tiered records, from `tier_poller`.
         self.sizes: TopicSizes = {}
         self.tier_problems: TopicProblems = {}
         # How many bytes of new replicas each broker admits, by broker id.
         self.free_bytes: Mapping[int, int] = {}
+        # The brokers' loads, from `tier_poller`.
         self.measurements = Measurements()
+        # The brokers' own reports of problems, from `health_poller`.
         self.health = Health()
+        # The kinds and fields that the API server's CRDs lack.
         self.crd_gaps = CrdGaps()
+        # Whether the topics that block an undelete have had records, by topic id.
         self.record_checks: Mapping[UUID, RecordCheck] = {}
-        # The last report of the Users' controller, under the era to which it applies.
+        # The last report of the Users' controller. It has at most one entry, whose key is the era of the report. An era
+        # identifies one recovery from a backup, so a report from an earlier recovery is never used for a later one.
         self._user_differences: dict[int, tuple[str, ...] | None] = {}
 
     def set_platform(
@@ -123,7 +130,10 @@ class Reports:
             self._request_pass()
 
     def set_user_differences(self, era: int, differences: tuple[str, ...] | None) -> None:
-        """Set what the Users would change after the hold of an era, or None if that is unknown."""
+        """Set the changes to Users' access that the hold of an era keeps back (see `rollback.user_hold`).
+
+        An empty tuple means that there are none. None means that not all Users have been compared yet.
+        """
         if self._user_differences != {era: differences}:
             self._user_differences = {era: differences}
             self._request_pass()

@@ -1,6 +1,11 @@
-"""Watches the Topics in the namespaces of tenants, and the Namespaces if a Cluster selects its tenants by label.
+"""Watches the objects that a Cluster's controller needs from outside the Cluster's namespace.
 
-Each namespace has its own informer, so a namespace that is slow or unreadable delays neither elections nor other tenants.
+A *tenant* is another namespace that may declare Topics for the Cluster. The controller needs the Topics of every tenant.
+If the Cluster selects its tenants by label, the controller also needs the Namespace objects. In each pass, it calls
+`follow_namespaces` and `follow_tenants` with what it needs now, and they start or stop the watches accordingly.
+
+Each namespace has its own *informer*, a cache that lists the objects once and then follows their changes. A namespace
+that is slow or unreadable therefore delays neither elections nor other tenants.
 """
 
 from __future__ import annotations
@@ -84,7 +89,11 @@ class TenantWatches:
             self._namespaces = None
 
     def follow_tenants(self, cluster_address: str, namespaces: Collection[str]) -> bool:
-        """Watch the Topics of exactly these namespaces. Return whether a namespace was dropped."""
+        """Watch the Topics of exactly these namespaces, and return whether a namespace was dropped.
+
+        `cluster_address` names the Cluster as "namespace/name". The Topics of a dropped namespace are passed to
+        `on_topic` as deleted, so after a result of True the caller has changes to process.
+        """
         dropped = [name for name in self._tenants if name not in namespaces]
         for name in dropped:
             watch = self._tenants.pop(name)
@@ -118,7 +127,8 @@ class TenantWatches:
             async with asyncio.TaskGroup() as group:
                 group.create_task(view.run())
                 await view.wait_fresh()
-                self._wake()  # An empty list causes no change.
+                # A list without objects calls no listener, but the controller must learn that the list has arrived.
+                self._wake()
 
         return _Watch(store, view, asyncio.create_task(run(), name=f"tenant-{kind}"))
 

@@ -45,6 +45,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 60.0
 _FIRST_ROUND_DELAY_S: Final = 5.0
+# Loads are averaged over a period, the *window*. A short window shortens the interval, so that it has this many rounds.
 _MIN_ROUNDS_PER_WINDOW: Final = 5
 _PATH: Final = "/v1/tiers"
 # The free space of a broker that reports none, so that no plan is rejected because of it.
@@ -66,7 +67,8 @@ class _BrokerReport:
     def from_json(cls, document: Any) -> _BrokerReport:
         """Parse a response. Raises ValueError if it is malformed."""
         sizes = parse_size_reports(document)
-        free_bytes = document.get("roomBytes", _UNLIMITED_BYTES)  # all that older brokers report
+        # Older brokers report only `roomBytes`. The newer `copyRoomBytes` takes precedence below.
+        free_bytes = document.get("roomBytes", _UNLIMITED_BYTES)
         return cls(
             sizes=sizes,
             free_bytes=int(document.get("copyRoomBytes", free_bytes)),
@@ -82,7 +84,11 @@ class _Process(NamedTuple):
 
 
 class _Layout(NamedTuple):
-    """Changes with every restart and executed Rebalance. Only loads that were measured in one layout are averaged."""
+    """Identifies one distribution of work over the brokers. Every restart and every executed Rebalance changes it.
+
+    A load that was measured before such a change says little about the brokers afterwards. Only loads that were measured
+    in the same layout are therefore averaged.
+    """
 
     processes: frozenset[_Process]
     rebalance_uids: frozenset[str]
@@ -167,7 +173,12 @@ class TierPoller:
         self._controller.reports.set_sizes(self._sizes, self._problems, dict(self._free_bytes))
 
     def _track_recovery(self, leases: Iterable[BrokerLease]) -> None:
-        """Update `_is_recovering`. Lag without a failure does not set it, because overload can cause lag."""
+        """Update `_is_recovering`, which suspends the measurement of loads while replicas catch up after a failure.
+
+        A missing or restarted broker starts a recovery, and the recovery ends when all replicas are in sync. Replicas
+        that lag without such a failure start none, because the cause may be the very overload that the measurement should
+        find.
+        """
         view = self._controller.view
         processes = frozenset(_Process(lease.broker_id, lease.incarnation) for lease in leases)
         expected_ids = expected_brokers(view.cluster.replicas if view.cluster else 0, view.leases, view.state)

@@ -3,6 +3,14 @@
 The queue holds keys, not events, so a reconciler always acts on the newest state and the queue's size is limited by the
 number of objects. A ready key is stored once, however often it is added. A lower priority number goes first. Within one
 priority the namespaces take turns, so many objects in one namespace do not delay another namespace.
+
+    a key is    after                                     until
+    ready       `add`, or the end of its delay            the consumer takes it with `pop` or `drain`
+    delayed     `add_after`, or `finish` with a delay     the delay ends, or `add` cancels it
+    failing     `finish` with a retry, which delays it    `finish` without a retry
+
+A simple controller passes its reconcile function to `run`. The Cluster's controller handles many keys in one pass, so it
+calls `wait`, `drain` and `finish` itself. Only `wait` makes the keys ready whose delays have ended.
 """
 
 from __future__ import annotations
@@ -65,6 +73,8 @@ class WorkQueue:
         self._backoffs: dict[Key, Backoff] = defaultdict(
             lambda: Backoff(rng, first_s=first_retry_s, cap_s=max_retry_s)
         )
+        # `add` and `add_after` set this event, so that `wait` looks at the keys and timers again. The consumer clears it
+        # just before it sleeps.
         self._changed = asyncio.Event()
 
     def add(self, key: Key) -> None:

@@ -1,10 +1,15 @@
 """Applies actions to the cluster store in priority order, and waits until the informer shows the writes.
 
-Decisions are made from the informer's cache, which can lag behind the store. The tests in each write protect against an
-outdated object, but they cannot protect against an object that the cache lacks. Before an action that relies on the absence
-of an object, the writer therefore *confirms* that absence with a list from the store.
+An *action* is a write that a decision requests: a Create, a Patch or a Delete. An action may have an *owner*, which is
+the work queue's key of the Topic that caused it. If the store rejects such an action, only that Topic backs off.
 
-During a hold, the writer also rejects destructive actions (`rollback.hold_guard`).
+Decisions are made from the *informer*, a cache that can lag behind the store. A write therefore carries *tests*,
+conditions that make it fail if its object has changed. Tests cannot protect against an object that the cache lacks. For
+example, a broker looks empty if the cache lacks a new PartitionSet with a replica on it. Before an action that relies on
+the absence of an object, the writer therefore *confirms* that absence with a list from the store.
+
+During the *hold* that follows a restore of the store from a backup, the writer also rejects destructive actions (see
+`rollback.hold_guard`).
 """
 
 from __future__ import annotations
@@ -110,7 +115,11 @@ async def write(store: ClusterStore, action: Action) -> str:
 
 
 def _schedule_retry(action: Action, applied: Applied) -> None:
-    """Arrange another attempt. A failure in a tenant's namespace delays only that Topic, and any other the whole pass."""
+    """Record in `applied` that an action must be tried again.
+
+    A failure in a tenant's namespace delays only the Topic that owns the action, so that one tenant cannot slow down the
+    Cluster. Any other failure makes the whole pass back off and run again.
+    """
     if target_of(action).namespace and action.owner is not None:
         applied.rejected.add(action.owner)
     else:

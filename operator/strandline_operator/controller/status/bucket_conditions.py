@@ -5,6 +5,9 @@
     TieringProtected    whenever the Cluster has tiering    uploads are in time, and no uploaded object is lost
     DiskPressure        only while it lasts                 brokers throttle or reject producers
 
+*Tiering* is the upload of log segments from the brokers' volumes to the bucket. Each condition is returned as a `Finding`,
+whose `holds` becomes the condition's status: True, False, or None for Unknown.
+
 Each change between good and bad causes an Event. Records stay safe on the volumes during a bucket outage, so the Cluster
 becomes unready only when requests fail.
 """
@@ -40,11 +43,12 @@ REACHABLE: Final = "TieringReachable"
 PROTECTED: Final = "TieringProtected"
 DISK_PRESSURE: Final = "DiskPressure"
 UPLOADS_PENDING: Final = "UploadsPending"
-_PENDING: Final = (
+_UPLOADS_PENDING_MESSAGE: Final = (
     "nothing is in the bucket yet: a segment is uploaded when it is full, or reaches segment.ms or "
     "tiering_max_unuploaded_age_ms (ten minutes)"
 )
 BUCKET_UNUSABLE: Final = "BucketUnusable"
+# If a broker reports a problem with one of these reasons, `TieringProtected` is False.
 _UNPROTECTED: Final = (
     Reason.BUCKET_IS_NEWER,
     Reason.UPLOADS_FAILING,
@@ -91,7 +95,11 @@ def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
 
 
 def _unless_reported(finding: Finding, entries: Sequence[health.Entry], reasons: Sequence[Reason]) -> Finding:
-    """Make a finding False if brokers report one of these reasons, or else Unknown if a broker cannot be polled."""
+    """Return a finding, corrected by the problems (`entries`) that the brokers have reported over HTTP.
+
+    A finding that is already False keeps its own reason. Any other becomes False if an entry has one of the `reasons`.
+    Otherwise it becomes Unknown if a broker does not respond, because that broker may have such a problem.
+    """
     if finding.holds is False:
         return finding
     for entry in entries:
@@ -204,8 +212,9 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
         return Finding(PROTECTED, "RecordsLost", message, holds=False)
     if late:
         return Finding(PROTECTED, "UploadsLate", message, holds=False)
+    # Records exist and none is in the bucket yet, but no upload is late. That is normal for a new cluster.
     if tiered.unprotected and not tiered.stored:
-        return Finding(PROTECTED, UPLOADS_PENDING, _PENDING, holds=True)
+        return Finding(PROTECTED, UPLOADS_PENDING, _UPLOADS_PENDING_MESSAGE, holds=True)
     return Finding(PROTECTED, "UploadsInTime", "uploads of sealed segments are up to date", holds=True)
 
 
