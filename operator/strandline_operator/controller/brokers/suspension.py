@@ -241,23 +241,24 @@ def _request_flush(world: World) -> list[Action]:
     meta, flush = world.cluster.meta, flush_of(world.state)
     if flush.id != world.suspension.earlier_flush or request_of(world.cluster) not in ("", flush.request):
         return []
-    operation = _annotate(
+    operation = _annotation_operation(
         ANNOTATION_REQUEST, f"suspension-{world.suspension.since_ms}", bool(meta.annotations)
     )
-    return [Patch(CLUSTER, meta.name, meta.uid, _unchanged(meta.resource_version), (operation,))]
+    return [Patch(CLUSTER, meta.name, meta.uid, _version_tests(meta.resource_version), (operation,))]
 
 
 def _suspension_patch(state: ClusterState, suspension: Suspension, notices: tuple[Notice, ...]) -> Patch:
-    operation = _annotate(ANNOTATION_SUSPENSION, to_annotation(suspension), state.has_annotations)
-    tests = _unchanged(state.resource_version)
+    operation = _annotation_operation(ANNOTATION_SUSPENSION, to_annotation(suspension), state.has_annotations)
+    tests = _version_tests(state.resource_version)
     return Patch(CLUSTER_STATE, state.name, state.uid, tests, (operation,), notices=notices)
 
 
-def _unchanged(resource_version: str) -> tuple[tuple[str, str], ...]:
+def _version_tests(resource_version: str) -> tuple[tuple[str, str], ...]:
     return (("/metadata/resourceVersion", resource_version),)
 
 
-def _annotate(name: str, value: str, has_annotations: bool) -> dict[str, Any]:
+def _annotation_operation(name: str, value: str, has_annotations: bool) -> dict[str, Any]:
+    """Return the JSON Patch operation that sets an annotation. It creates the map if the object has no annotations."""
     if has_annotations:
         return {"op": "add", "path": pointer("metadata", "annotations", name), "value": value}
     return {"op": "add", "path": pointer("metadata", "annotations"), "value": {name: value}}
@@ -351,6 +352,7 @@ def topic_problems(world: World, problems: Sequence[Problem]) -> list[Problem]:
 
 
 def _is_overdue(world: World) -> bool:
+    """Return whether a wake has lasted for `WAKE_TIMEOUT_MS` and still no broker is live."""
     suspension = world.suspension
     is_waking = suspension.phase == SuspensionPhase.WAKING
     return is_waking and not world.live and _has_passed(world, suspension.since_ms, WAKE_TIMEOUT_MS)

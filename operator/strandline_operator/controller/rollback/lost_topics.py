@@ -263,13 +263,19 @@ def _digest(*parts: object) -> str:
 
 
 def write_back_incident(world: World) -> str:
-    """Return the name under which a write-back is accepted. Each recovery changes it, so it is used only once."""
+    """Return the id with which an administrator lets the brokers write lost slices back.
+
+    Each recovery changes the id, so an annotation that stays on the Cluster does not approve a later write-back.
+    """
     state_uid = world.state.uid if world.state is not None else ""
     return "write-back-" + _digest(state_uid, world.recovery.era)
 
 
 def _abandonment_incident(losses: Iterable[Loss]) -> str:
-    """Return the name under which exactly these topics are given up."""
+    """Return the id with which an administrator gives up exactly these topics.
+
+    If another topic is lost, the id changes, so an earlier approval cannot give up that topic too.
+    """
     return "give-up-" + _digest(*sorted(str(loss.topic_id) for loss in losses))
 
 
@@ -296,7 +302,10 @@ def _absent_brokers(world: World) -> list[int]:
 
 
 def is_write_back_due(world: World) -> bool:
-    """Return whether to begin an accepted write-back. It stops failovers until all brokers have taken part."""
+    """Return whether an administrator has accepted a write-back, and it can begin now.
+
+    A write-back stops failovers until all brokers have taken part, so it does not begin while a broker is absent.
+    """
     return (
         bool(world.loss_reports)
         and is_accepted(world.cluster, write_back_incident(world))

@@ -10,7 +10,8 @@ After the store was restored from a backup, the brokers may have a newer state t
 3. For each kind of object, the controller names the witness with the newest copies as the *donor*, which writes them back.
 4. The donors record their own progress, and the last one starts the hold (see `hold`).
 
-An *era* is a counter that rises when a recovery writes state back, so it tells state before and after a recovery apart.
+An *era* is the numbered period between two recoveries. A restored store issues the same resource versions again, so
+versions can be compared only within one era.
 
 Until the hold, the controller makes no other decision. `strandline_cluster.model.recovery` defines the records, and design
 section 11.5 has the rules.
@@ -84,13 +85,13 @@ def decide_recovery(world: World) -> list[Action]:
     has_donor = _has_evidence(views) if chosen is None else bool(views[chosen].versions)
     if not has_donor:
         return [_end_without_write_back(world, views)]
-    planned = _plan(recovery, views, chosen)
+    planned = _assign_donors(recovery, views, chosen)
     is_already_stored = (
         planned.donors == recovery.donors
         and planned.witnesses == recovery.witnesses
         and planned.is_chosen == recovery.is_chosen
     )
-    return [] if is_already_stored else [_patch(world, planned)]
+    return [] if is_already_stored else [_state_patch(world, planned)]
 
 
 def _has_evidence(views: _Views) -> bool:
@@ -102,7 +103,7 @@ def _decide_lost(world: World, views: _Views) -> list[Action]:
     """Let the frozen brokers write their copies of lost PartitionSets, and end the recovery when all have done so."""
     recovery = world.recovery
     if recovery.lost_phase is LostPhase.FREEZING:
-        return [_patch(world, replace(recovery, lost_phase=LostPhase.WRITING))]
+        return [_state_patch(world, replace(recovery, lost_phase=LostPhase.WRITING))]
     if _writing_brokers(world):
         return []
     return [_end_without_write_back(world, views)]
@@ -141,7 +142,7 @@ def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Acti
     message = f"{_cause(world, recovery)}; recovery {incident} begins"
     notices = (Notice(CLUSTER, world.cluster_name, Reason.STORE_IS_OLDER, message, warning=True),)
     if world.state is not None:
-        return replace(_patch(world, recovery), notices=notices)
+        return replace(_state_patch(world, recovery), notices=notices)
     state = ClusterState(world.cluster_name, auto_create_topics=world.auto_create_topics, recovery=recovery)
     return Create(CLUSTER_STATE, state.to_object(), notices=notices)
 
@@ -162,7 +163,10 @@ def _ready_views(world: World) -> _Views:
 
 
 def _missing_brokers(world: World) -> list[int]:
-    """Return the brokers that may have a newer view, or may still act on the older store."""
+    """Return the brokers whose announcements the recovery still waits for.
+
+    Such a broker may have a newer view than all others, or may still act on the older store.
+    """
     assert world.cluster is not None
     views = frozen_views(world.state, world.leases)
     named = named_brokers(world.state, world.leases)
@@ -197,7 +201,7 @@ def _chosen_broker(world: World) -> int | None:
     return None
 
 
-def _newest(views: _Views, kind: str = PARTITION_SET) -> int:
+def _broker_with_newest(views: _Views, kind: str = PARTITION_SET) -> int:
     """Return the broker whose view has the newest objects of a kind."""
     return max(views, key=lambda broker_id: views[broker_id].rank(kind))
 
@@ -205,23 +209,28 @@ def _newest(views: _Views, kind: str = PARTITION_SET) -> int:
 def _donor_of_slices(witnesses: _Views) -> int:
     """Return the witness that has the newest PartitionSets, and also the newest copies of lost ones.
 
-    A broker that was down during an election and a loss has caught up with the store, but not with the lost slice. Its copy
-    may list replicas in the ISR that lack acknowledged records.
+    The highest resource version is not enough. Suppose that a broker was down while a leader was elected and the
+    PartitionSet was then lost. The broker has since caught up with the store, but its copy of the lost PartitionSet is
+    from before the election. That copy may list replicas in the ISR that lack acknowledged records.
     """
-    newest = _newest(witnesses)
+    newest = _broker_with_newest(witnesses)
     digest = witnesses[newest].slices_digest
     up_to_date = [broker_id for broker_id, view in witnesses.items() if view.slices_digest == digest]
     # The newest copies of lost slices decide, and `newest` wins a tie.
     return max(up_to_date, key=lambda broker_id: (witnesses[broker_id].lost_epochs, broker_id == newest))
 
 
-def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
-    """Name the witnesses of the newest or the chosen history, and the donors among them."""
-    leading = views[chosen if chosen is not None else _newest(views)]
+def _assign_donors(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
+    """Return the recovery with its witnesses and donors. `chosen` is the broker that an administrator has chosen, if any.
+
+    The phase becomes Writing, which lets the donors begin. If the brokers have served clusters with different ids and no
+    broker is chosen, the phase becomes Diverged, and an administrator must choose.
+    """
+    leading = views[chosen if chosen is not None else _broker_with_newest(views)]
     witnesses = {broker_id: view for broker_id, view in views.items() if _has_same_history(view, leading)}
     donors = {}
     for kind in WRITTEN_BACK_KINDS:
-        donor = _donor_of_slices(witnesses) if kind == PARTITION_SET else _newest(witnesses, kind)
+        donor = _donor_of_slices(witnesses) if kind == PARTITION_SET else _broker_with_newest(witnesses, kind)
         donors[kind] = Donor(donor, leading.era, witnesses[donor].versions[kind])
     planned = replace(
         recovery,
@@ -248,8 +257,8 @@ def _end_without_write_back(world: World, views: _Views) -> Patch:
     era = next_era(world.state, world.leases, world.now_ms)
     ended = Recovery(recovery.incident, phase, era, witnesses=tuple(views), hold=recovery.hold)
     if world.state.cluster_id:
-        return _patch(world, ended)
-    return _patch(world, ended, *_initialize_state(world, views))
+        return _state_patch(world, ended)
+    return _state_patch(world, ended, *_initialize_state(world, views))
 
 
 def _initialize_state(world: World, views: _Views) -> list[Operation]:
@@ -268,7 +277,7 @@ def _initialize_state(world: World, views: _Views) -> list[Operation]:
     return operations
 
 
-def _patch(world: World, recovery: Recovery, *extra_operations: Operation) -> Patch:
+def _state_patch(world: World, recovery: Recovery, *extra_operations: Operation) -> Patch:
     assert world.state is not None
     tests, operations = recovery_patch(world.state, recovery)
     return Patch(
@@ -303,7 +312,7 @@ def _cause(world: World, recovery: Recovery) -> str:
         if recovery.lost_phase:
             return "the brokers write lost PartitionSets back"
         return "the brokers' volumes may have a newer state than the cluster's objects"
-    return f"the cluster's objects are older than the brokers' state ({views[_newest(views)].reason})"
+    return f"the cluster's objects are older than the brokers' state ({views[_broker_with_newest(views)].reason})"
 
 
 def _problem(world: World) -> Problem:
@@ -321,8 +330,8 @@ def _problem(world: World) -> Problem:
         if views and not _will_any_announce(world, missing):
             message += (
                 f". Start every missing broker with its volume. If that is impossible, annotate the Cluster with "
-                f"{_choice_of(recovery, _newest(views))}, which gives up the changes and records that only missing brokers "
-                "have"
+                f"{_choice_of(recovery, _broker_with_newest(views))}, which gives up the changes and records that only "
+                "missing brokers have"
             )
             effect = Effect.BLOCKED if world.gathered else None
             return Problem(Reason.STORE_IS_OLDER, message + _invalid_choice_note(world), effect)
@@ -382,5 +391,5 @@ def _divergence_message(recovery: Recovery, views: _Views) -> str:
         f"{_choice_of(recovery, recovery.donors[PARTITION_SET].broker_id)} to keep the history of {witnesses}"
     )
     if others:
-        message += f", or with {_choice_of(recovery, _newest(others))} to keep the other history"
+        message += f", or with {_choice_of(recovery, _broker_with_newest(others))} to keep the other history"
     return f"{message}. Logs that contradict the chosen history stay on the volumes, in directories that end in -diverged"

@@ -14,7 +14,7 @@ which of its writes are sent. Its keys have three priorities:
     STATUS    one key per Topic status. After a write the key is delayed for 15 s, unless a condition flips, because
               counters that change constantly would keep an API server busy.
 
-A condition *flips* when it changes in a way that a user may be waiting for, as opposed to a new count in its message.
+A status *flips* if a condition changes, and not only a count in its message (see `status.conditions.flipped`).
 
 Rebalances are planned from a second queue, because a plan can take seconds.
 

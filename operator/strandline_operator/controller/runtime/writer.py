@@ -152,7 +152,12 @@ def _record_rejection(action: Action, applied: Applied) -> None:
 
 
 class Writer:
-    """The writes of one controller. Writes that have an owner are postponed while `is_preempted` returns True."""
+    """Sends the writes of one controller to the store.
+
+    In each pass, the controller calls `begin_pass`, then `apply` one or more times, and finally `wait_until_seen` if
+    anything was written. `is_preempted` returns True while an election is waiting. Writes that have an owner are then
+    postponed, so that a long series of changes to Topics does not delay a failover.
+    """
 
     def __init__(
         self,
@@ -189,7 +194,11 @@ class Writer:
             self.rejections = {key: message for key, message in self.rejections.items() if key in keys}
 
     async def apply(self, actions: Sequence[Action], applied: Applied) -> None:
-        """Apply actions and record the outcome in `applied`. Raises StoreError if a preceding list fails."""
+        """Apply actions and record the outcome in `applied`.
+
+        All writes of one priority run concurrently, and finish before those of the next priority begin. A failed write
+        raises nothing. Raises StoreError if a list that confirms an absence fails.
+        """
         if self._is_held:
             actions = _reject_hold_violations(actions, applied)
         limit = asyncio.Semaphore(WRITE_CONCURRENCY)
@@ -204,7 +213,8 @@ class Writer:
                 for action in confirmed:
                     tasks.create_task(self._write(action, limit, yield_at, applied))
             if priority is Priority.RECORD_PURGE and not applied.clean:
-                break  # Nothing may be removed before its id is recorded.
+                # Later priorities remove the objects of purged topics. That must wait until the purges are recorded.
+                break
 
     async def wait_until_seen(self, applied: Applied) -> None:
         """Wait until the informer shows the writes, so that the next pass does not repeat them."""
