@@ -1,7 +1,15 @@
-"""The console's filters on the content of records: text anywhere, and conditions on the fields of JSON.
+"""Decides whether a record passes the filters that a user has typed into the console's record search.
 
-A field filter is `PATH OPERATOR VALUE`, or several of them joined by `and`: `customer.name = Ada and total > 100`. A path
-that passes through an array reaches each of its items, and a condition holds if it holds for any value that it reaches.
+`records` calls this module for each record that it reads. There are two kinds of filter:
+
+- A *text filter* looks for a text anywhere in the record. `contains` applies it.
+- A *field filter* compares fields of a JSON record, as in `customer.name = Ada and total > 100`. `parse` turns it into
+  one `Condition` for each `PATH OPERATOR VALUE`, and `matches` applies the conditions.
+
+A path is a list of field names with dots between them. It selects from the record's value, or from the record's key if
+its first name is `@key`. If a path passes through an array, it selects from every item, and one matching item is
+enough. For example, `items.price > 10` matches `{"items": [{"price": 5}, {"price": 20}]}`. A record that is not JSON,
+or that lacks the field, matches no condition, not even one with `!=`.
 """
 
 from __future__ import annotations
@@ -16,17 +24,23 @@ from typing import Any, Final, NamedTuple
 from strandline_cli.client import exact_json
 
 KEY: Final = "@key"
+"""The first name of a path that selects from the record's key instead of its value."""
 _MAX_CHARACTERS: Final = 2_000
 _QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
+# One name in a path. A name that contains a dot, a space or an operator must be in double quotes.
 _NAME: Final = rf'{_QUOTED}|[^\s."=!<>~]+'
+# One condition, with the `and` that follows it. A value without quotes may contain spaces, so it extends to the next
+# `and` or to the end of the filter.
 _CONDITION: Final = re.compile(
     rf"""\s*(?P<path>(?:{_NAME})(?:\.(?:{_NAME}))*)\s*(?P<operator>==?|!=|<=?|>=?|~)\s*
     (?P<value>{_QUOTED}|'[^']*'|[^\s"'=<>].*?)(?:\s+(?:and|&&)\s+(?=\S)|\s*\Z)""",
     re.VERBOSE | re.IGNORECASE,
 )
-_JOINED: Final = re.compile(r"""[^"'].*(\s(or|\|\|)\s.*[=<>~]|\sand$)""", re.IGNORECASE)
-"""A value without quotes that is more likely a mistake than a text."""
+_MISJOINED_VALUE: Final = re.compile(r"""[^"'].*(\s(or|\|\|)\s.*[=<>~]|\sand$)""", re.IGNORECASE)
+"""Matches an unquoted value that ends in `and` or has swallowed an `or`. Without this check, `a = 1 or b = 2` would
+compare the field with the text "1 or b = 2" and silently find nothing."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
+# A run of JSON escapes. The run is decoded as a whole, because two escapes can form one character (a surrogate pair).
 _ESCAPES: Final = re.compile(rb'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "=": operator.eq,
@@ -40,7 +54,11 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
 
 
 def contains(data: bytes, lowered: bytes) -> bool:
-    """Return whether data has a text, as it is stored or with JSON's escapes resolved. ASCII case is ignored."""
+    """Return whether `data` contains the text `lowered`, which the caller has converted to lower case.
+
+    The case of ASCII letters is ignored. A JSON encoder may have stored a character as an escape sequence, which the
+    user would not type. If the stored bytes do not match, they are therefore searched again with the escapes decoded.
+    """
     if lowered in data.lower():
         return True
     if b"\\" not in data:
@@ -50,23 +68,28 @@ def contains(data: bytes, lowered: bytes) -> bool:
 
 
 class Condition(NamedTuple):
-    """A comparison of a field with `text`. `number` is set if the text was typed as a number."""
+    """One comparison of a field filter, such as `total > 100`."""
 
     path: tuple[str, ...]
+    """The field names and array indexes that lead to the field."""
     operator: str
+    """A key of `_COMPARISONS`, or `~`, which means "contains" and ignores letter case."""
     text: str
+    """The value to compare with, without its quotes."""
     number: Decimal | None
+    """The same value as a number. It is None if the user put the value in quotes, or if the value is no number."""
 
     def holds(self, field: Any) -> bool:
-        """Compare one value. Numbers are compared exactly, even if the JSON has them in strings.
+        """Return whether one value from a record satisfies the comparison.
 
-        Protobuf's JSON format writes 64-bit numbers as strings.
+        A string that contains a number is compared as a number, because Protobuf's JSON format writes 64-bit integers
+        as strings. Numbers are compared as decimals, so a long id is not rounded.
         """
         field_text = field if isinstance(field, str) else exact_json.dumps(field).decode()
         if self.operator == "~":
             return self.text.casefold() in field_text.casefold()
         compare = _COMPARISONS[self.operator]
-        field_number = _number(field_text)
+        field_number = _parse_number(field_text)
         if self.number is not None and field_number is not None:
             return compare(field_number, self.number)
         is_ordering = self.operator not in ("=", "==", "!=")
@@ -83,14 +106,14 @@ def parse(text: str) -> tuple[Condition, ...]:
     conditions, position = [], 0
     while text[position:].strip():
         match = _CONDITION.match(text, position)
-        if match is None or _JOINED.match(match["value"]):
+        if match is None or _MISJOINED_VALUE.match(match["value"]):
             raise ValueError(
                 "write the field filter as in customer.name = Ada and total > 100; its operators are =, !=, <, <=, >, "
                 ">= and ~ (contains), and only `and` joins conditions"
             )
         path = _parse_path(match["path"])
         conditions.append(
-            Condition(path, match["operator"], _unquote(match["value"]), _number(match["value"]))
+            Condition(path, match["operator"], _unquote(match["value"]), _parse_number(match["value"]))
         )
         position = match.end()
     return tuple(conditions)
@@ -120,29 +143,32 @@ def matches(conditions: Sequence[Condition], key: bytes | None, value: bytes | N
                 part, data, path = "value", value, condition.path
             if part not in documents:
                 documents[part] = exact_json.loads(data or b"")
-            if not any(map(condition.holds, _reach(documents[part], path))):
+            if not any(map(condition.holds, _values_at(documents[part], path))):
                 return False
     except (ValueError, RecursionError):
-        return False
+        return False  # The data is not JSON, or is nested too deeply, so it has no field that could match.
     return True
 
 
-def _reach(value: Any, path: Sequence[str]) -> Iterator[Any]:
-    """Yield each value that a path reaches. In an array, a numeric step selects one item, and other steps apply to all."""
+def _values_at(value: Any, path: Sequence[str]) -> Iterator[Any]:
+    """Yield each value that `path` selects from the parsed JSON `value`, or nothing if the field is missing.
+
+    In an array, a numeric step selects the item at that index. Any other step is applied to every item.
+    """
     if isinstance(value, list):
         if path and re.fullmatch(r"[0-9]{1,9}", path[0]):
             index = int(path[0])
             value = value[index : index + 1]  # empty if the array is too short
             path = path[1:]
         for item in value:
-            yield from _reach(item, path)
+            yield from _values_at(item, path)
     elif not path:
         yield value
     elif isinstance(value, dict) and path[0] in value:
-        yield from _reach(value[path[0]], path[1:])
+        yield from _values_at(value[path[0]], path[1:])
 
 
-def _number(text: str) -> Decimal | None:
+def _parse_number(text: str) -> Decimal | None:
     return Decimal(text) if _NUMBER.fullmatch(text) else None
 
 

@@ -1,4 +1,9 @@
-"""Reads Users, tenants, Rebalances and brokers' HTTP addresses from the cluster store, with the caller's access."""
+"""Reads what Kafka's protocol cannot tell the console: Users, tenants, Rebalances and brokers' HTTP addresses.
+
+This data is in the *cluster store*, which is the Kubernetes API or the database file of `strandline dev`. The console
+reads the store with the access of the person who started it. `server` sends the returned dictionaries to the browser as
+JSON, and `status` uses the HTTP addresses.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +18,15 @@ if TYPE_CHECKING:
     from strandline_cluster.model import Object
     from strandline_cluster.store import ClusterStore
 
+# The fields of a Rebalance's status that the browser receives unchanged.
 _REBALANCE_FIELDS: Final = ("phase", "message", "moves", "moved", "toCopy", "startTime", "completionTime")
 
 
 class StoreObjects:
-    """The objects of one Cluster. All methods raise StoreError."""
+    """Reads the objects that belong to the Cluster named `cluster`. All methods raise StoreError.
+
+    A namespace can hold several Clusters, so the methods omit the objects of the other ones.
+    """
 
     def __init__(self, store: ClusterStore, cluster: str) -> None:
         self._store = store
@@ -25,7 +34,7 @@ class StoreObjects:
 
     async def users(self) -> list[dict[str, Any]]:
         """Return the Users in the store's namespace. A User object contains no password."""
-        return [_user(obj) for obj in await self._list(USER)]
+        return [_user_json(obj) for obj in await self._list(USER)]
 
     async def tenants(self) -> list[dict[str, Any]]:
         """Return each tenant's namespace, prefix, usage and limits."""
@@ -46,7 +55,10 @@ class StoreObjects:
         ]
 
     async def status_urls(self) -> list[str]:
-        """Return the URLs of the running brokers' HTTP ports."""
+        """Return the URLs of the running brokers' HTTP ports.
+
+        Each broker publishes its addresses in its Lease object, and holds that Lease while it runs.
+        """
         objects, _ = await self._store.list(LEASE)
         urls = []
         for lease in summary.read_leases(objects):
@@ -65,16 +77,19 @@ class StoreObjects:
 
 
 def _cluster_of(obj: Object) -> str | None:
+    """Return the name of the Cluster that an object refers to, or None if it refers to none."""
     spec = obj.get("spec") or {}
     reference = spec.get("clusterRef") or {}
     name: str | None = reference.get("name")
     return name
 
 
-def _user(obj: Object) -> dict[str, Any]:
+def _user_json(obj: Object) -> dict[str, Any]:
+    """Return a User object as a row of the console's list of users."""
     spec, status = obj["spec"], obj.get("status") or {}
     authentication = (spec.get("authentication") or {}).get("type")
     if not authentication:
+        # A User that names a Kubernetes service account authenticates with that account's token.
         authentication = "oauth" if spec.get("serviceAccountName") else None
     return {
         "name": obj["metadata"]["name"],

@@ -1,4 +1,14 @@
-"""Converts records to JSON of a limited size. Keys, values and headers are untrusted bytes."""
+"""Converts Kafka records to the JSON that the console sends to the browser.
+
+A key, a value or a header can be large and can contain any bytes, but JSON can carry only text. Each of them therefore
+becomes a *payload*: an object with the full size and the first bytes, as text if possible and otherwise in hexadecimal.
+With a limit of 5 bytes, `b"hello world"` becomes:
+
+    {"size": 11, "truncated": true, "text": "hello"}
+
+A page of search results has many records and uses the small limits of `PREVIEW`. When the user opens one record, the
+browser requests it again and receives it with the limits of `FULL`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +31,9 @@ class Limits(NamedTuple):
     key_bytes: int
     value_bytes: int
     headers: int
+    """The number of headers."""
     header_bytes: int
+    """The limit for each header's value in bytes, and for its name in characters."""
 
 
 PREVIEW: Final = Limits(key_bytes=256, value_bytes=2 << 10, headers=8, header_bytes=128)
@@ -31,7 +43,11 @@ FULL: Final = Limits(key_bytes=64 << 10, value_bytes=1 << 20, headers=200, heade
 def to_json(
     message: Message, key: Part, value: Part, headers: Headers | None, limits: Limits
 ) -> dict[str, Any]:
-    """Return a record. `headerCount` is None if the headers cannot be decoded."""
+    """Return a record as JSON, cut to `limits`.
+
+    `key` and `value` hold the stored bytes and the result of decoding them. `headers` is None if the headers cannot be
+    decoded, and `headerCount` is then None too. Otherwise `headerCount` includes the headers beyond the limit.
+    """
     return {
         "partition": message.partition(),
         "offset": message.offset(),
@@ -47,9 +63,14 @@ def to_json(
 
 
 def _with_decoding(part: Part, limit: int) -> dict[str, Any] | None:
-    """Return the stored bytes, with `decoded` and `schema`, or with the `error`, or with a `possibleSchemaId`.
+    """Return the payload of a key or a value, or None if the record has a null there.
 
-    The decoded JSON travels as text, because a browser would round its large numbers.
+    The payload has further fields that depend on the result of decoding:
+
+    - Decoding succeeded: `decoded` and `schema`. The decoded JSON is sent as text, because a browser would round its
+      large numbers when it parses the response.
+    - Decoding failed: `error`.
+    - The bytes were not decoded, but begin like data with a schema id: `possibleSchemaId`.
     """
     stored = payload(part.data, limit)
     if stored is None or part.data is None:
@@ -70,7 +91,8 @@ def payload(data: bytes | None, limit: int) -> dict[str, Any] | None:
     size_fields = {"size": len(data), "truncated": truncated}
     if b"\0" not in head:
         try:
-            # The incremental decoder accepts a character that the limit has cut.
+            # The limit may cut a character in two. The incremental decoder drops that incomplete character, whereas
+            # `bytes.decode` would reject the whole text.
             return {
                 **size_fields,
                 "text": codecs.getincrementaldecoder("utf-8")().decode(head, final=not truncated),

@@ -1,9 +1,12 @@
-"""Sends the console's requests to Kafka's admin API, and returns the types of `results`.
+"""Reads what the console shows about brokers, topics, groups and ACLs, through Kafka's admin API.
 
-A partition's *range* is its offsets from the log start to the end. A range can hold fewer records than offsets, because
-of transaction markers and compaction, so small ranges are counted by reading them.
+`server` calls the methods of `Queries` on worker threads, because they block. The methods are thread-safe and share one
+admin client. Most return a dataclass from `results`, which `responses` turns into JSON.
 
-The methods block and are thread-safe.
+Kafka has no request that counts records. A partition's *range* is its offsets from the log start to the log end, and
+the length of the range is only an upper limit: transaction markers use offsets too, and compaction leaves gaps. This
+module therefore reads a small range to count its records exactly, and reports the length of a large range as an
+estimate.
 """
 
 from __future__ import annotations
@@ -44,8 +47,9 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient, ClusterMetadata, TopicMetadata  # type: ignore[attr-defined]
 
 MAX_GROUPS: Final = 1_000
-"""Groups whose members and lag are listed, in order of name. The others are listed with their state only."""
+"""The most groups whose members and lag are read for the list. Groups with later names show only their state."""
 MAX_COUNTED_TOPICS: Final = 100
+"""The most topics that one call of `record_counts` or `topic_policies` handles. Further names are ignored."""
 _METADATA_TIMEOUT_S: Final = 5.0
 _MAX_CACHED_COUNTS: Final = 20_000
 _COUNT_CACHE_S: Final = 300.0
@@ -59,7 +63,9 @@ class Queries:
         self._target = target
         self._admin: AdminClient | None = None
         self._protocol: ProtocolAdmin | None = None
+        """The client for requests that librdkafka does not support. `connect` creates it together with `_admin`."""
         self._lock = threading.Lock()
+        """Ensures that only one thread creates the clients."""
         self._counts: dict[tuple[Partition, range], int] = {}
         """The cached number of records in a range of a partition. The whole cache expires at once."""
         self._counts_expire_at = 0.0
@@ -77,7 +83,11 @@ class Queries:
         return not self._target.reads_committed
 
     def connect(self) -> tuple[Target, AdminClient]:
-        """Return the admin client, and a target for the consumers of one request."""
+        """Return a `Target` for the use of one request, and the shared admin client. The first call connects.
+
+        A `Target` holds the connection settings, and also records the clients that it creates and their connection
+        errors. Each request gets its own copy, so that it does not report the errors of a concurrent request.
+        """
         with self._lock:
             if self._admin is None:
                 attempt = self._copy_target()
@@ -92,7 +102,7 @@ class Queries:
         """Return a target with its own clients and failures, so that concurrent requests do not share them."""
         return replace(self._target, clients=[], failures=deque(maxlen=self._target.failures.maxlen))
 
-    def _groups(self) -> AllGroups:
+    def _group_reader(self) -> AllGroups:
         target, admin = self.connect()
         assert self._protocol is not None, "connected"
         return AllGroups(target, admin, self._protocol)
@@ -113,6 +123,9 @@ class Queries:
         metadata = self._metadata()
         self._latest_topics = metadata.topics
         target, admin = self.connect()
+        # Metadata omits the topics that the user may not describe, so an empty list does not prove that the cluster is
+        # empty. For an empty list, the browser either suggests creating a topic or explains that topics may be hidden.
+        # The permission Create on the cluster allows the user to create any topic, so it selects the first message.
         is_restricted = not metadata.topics and not is_permitted_on_cluster(admin, "CREATE")
         server = (target.server or "").partition(",")[0]
         return summarize_cluster(metadata, server, time.time_ns() // 1_000_000, is_restricted=is_restricted)
@@ -127,7 +140,7 @@ class Queries:
             if partition.start is not None and partition.end is not None
         }
         stable_offsets = known_offsets(admin, ranges, "latest", committed=True)
-        record_counts = self._count(ranges)
+        record_counts = self._count_records(ranges)
         settings = topics.describe_settings(admin, name)
         details = []
         for info in partitions:
@@ -138,13 +151,13 @@ class Queries:
         return TopicDetails(name, details, None if settings is None else split_settings(settings))
 
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
-        """Return the number of records of each topic whose offsets are all known."""
-        # The browser polls the overview, so this is recent. Listing thousands of topics again would be slow.
+        """Return the number of records by topic name. A topic with any unknown offset is omitted."""
+        # The browser polls the overview, so its list of topics is recent. Listing thousands of topics again would be slow.
         topic_metadata = self._latest_topics or self._metadata().topics
         _, admin = self.connect()
         ranges = topics.topic_ranges(admin, topic_metadata, names[:MAX_COUNTED_TOPICS], _METADATA_TIMEOUT_S)
         totals: Counter[str] = Counter()
-        for (name, _number), count in self._count(ranges).items():
+        for (name, _number), count in self._count_records(ranges).items():
             totals[name] += count
         return dict(totals)
 
@@ -157,7 +170,8 @@ class Queries:
         policies = {}
         for name in existing:
             values = values_by_topic.get(name, {})
-            # A partition whose PartitionSet is lost is listed without replicas.
+            # If the store has lost the object with a partition's state (its PartitionSet), metadata lists the partition
+            # without replicas. Skip it, so that the topic does not show a replication factor of 0.
             factors = [len(row.replicas) for row in topic_metadata[name].partitions.values() if row.replicas]
             policies[name] = TopicPolicy(
                 min(factors, default=None),
@@ -167,10 +181,15 @@ class Queries:
             )
         return policies
 
-    def _count(self, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
-        """Count the records of small ranges by reading them, unless a count is cached. Other ranges count offsets."""
+    def _count_records(self, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
+        """Return the number of records in each partition's range.
+
+        A range of up to `topics.MAX_COUNTED_OFFSETS` offsets is read to count it exactly, and the count is cached. For
+        a larger range, or one that could not be counted, the result is the number of offsets, which may be too high.
+        """
         if time.monotonic() > self._counts_expire_at or len(self._counts) > _MAX_CACHED_COUNTS:
             self._counts, self._counts_expire_at = {}, time.monotonic() + _COUNT_CACHE_S
+        # Another thread may replace `_counts` while this one reads records, so keep a reference to the current cache.
         cache = self._counts
         uncached = {
             partition: offsets
@@ -185,7 +204,7 @@ class Queries:
 
     def groups(self) -> GroupList:
         """Return the groups of every type, in order of name."""
-        groups = self._groups()
+        groups = self._group_reader()
         by_name, errors = groups.list_all()
         listings = [by_name[name] for name in sorted(by_name)]
         consuming = [listing for listing in listings if listing.is_consuming]
@@ -194,11 +213,11 @@ class Queries:
 
     def find_group(self, name: str) -> Group:
         """Return a consumer group or a share group."""
-        return self._groups().find(name)
+        return self._group_reader().find(name)
 
     def group(self, name: str) -> GroupDetails:
         """Return a group's members and its progress in each partition."""
-        groups = self._groups()
+        groups = self._group_reader()
         group = groups.find(name)
         settings = self._share_settings(name) if group.type == SHARE else None
         return GroupDetails(group, groups.partition_lags(group), settings)

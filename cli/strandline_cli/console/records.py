@@ -1,11 +1,24 @@
-"""Searches a topic one page at a time, forwards or backwards.
+"""Searches a topic for the console's record browser, one page at a time, forwards or backwards.
 
-A search assigns partitions to a consumer that joins no group and commits no offsets. It stops after `SEARCH_S`, and returns
-its matches with a cursor: for each partition, the boundary between the offsets that the pages so far have covered and the
-rest. A live tail repeats a backward search from the end, down to where the previous one began. So it skips records instead
-of falling behind a fast producer.
+Kafka cannot filter records, so a search reads them all and applies the filters itself. Its consumer joins no group and
+commits no offsets. Reading a large topic could take hours, so each request stops after about `SEARCH_S` and returns the
+matches so far, which may be none.
 
-Kafka's protocol reads only forwards, so a backward search reads windows that end at the cursor and grow each round.
+The server keeps no state between pages. Instead, each response has a *cursor*, which the browser sends back to get the
+next page. For each partition, the cursor is the offset that separates the part that was searched from the rest. A
+forward search continues at the cursor, and a backward search continues just before it.
+
+`search` builds a page in these steps:
+
+1. Find each partition's *bounds*, the offsets that the search may read at all.
+2. Find each partition's *origin*, the offset at which this page begins. It is the cursor of the previous page, or for
+   the first page the position that the user chose.
+3. Collect the matches that are nearest to the origin in each partition (`Scan.run`).
+4. Merge these matches by timestamp, and keep one page of them (`Scan.take_page`).
+
+To show new records as they arrive, the browser repeats a backward search from the end, with a *floor* at the offsets
+where the previous search began. If a producer writes more than a page meanwhile, the browser skips records instead of
+falling behind.
 """
 
 from __future__ import annotations
@@ -43,11 +56,15 @@ SEARCH_S: Final = 2.0
 """A search returns after this time, as soon as it has made progress."""
 MAX_CANDIDATES: Final = 5_000
 """Matches that a search holds in memory, across partitions, before it merges them into a page."""
-_MAX_WINDOW: Final = 50_000
+_MAX_WINDOW_OFFSETS: Final = 50_000
+"""The most offsets of one partition that a backward search reads at a time. See `Scan`."""
 _MAX_LINE_BYTES: Final = 8 << 10
 """A page of an export omits longer lines, and the browser requests each of them separately."""
 _MAX_OVERRUNS: Final = 2
-"""Records per schema that may exceed the limits of decoding in one request. Each takes seconds."""
+"""How many records of one schema may exceed the decoder's limits in one request. The number is small, because each such
+record takes seconds to fail."""
+# The consumer reports the end of each partition, so that a read knows when to stop. It waits only briefly and fetches
+# little ahead, because a search often needs only a few records.
 _SETTINGS: Final = {
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
@@ -67,10 +84,12 @@ class Search:
 
     topic: str
     position: Position
+    """Where the first page begins, such as the end, an offset or a time."""
     backward: bool = False
     partition: int | None = None
     """The only partition to search, or None for all."""
     cursor: Mapping[int, int] = field(default_factory=dict)
+    """The cursor of the previous page, by partition number. It is empty for the first page."""
     floor: Mapping[int, int] = field(default_factory=dict)
     """The lowest offset to read, by partition."""
     key: bytes | None = None
@@ -81,14 +100,16 @@ class Search:
     until_ms: int | None = None
     """Only records with an earlier timestamp match."""
     reads_all: bool = False
-    """Whether to look for such records beyond `LOOKAHEAD_OFFSETS`, up to the end of each partition."""
+    """Whether a search with `until_ms` reads each partition to its end. Otherwise it stops early: see
+    `_stop_offsets`."""
     uncommitted: bool | None = None
     """Whether to include aborted and open transactions. None leaves that to the user's `isolation.level`."""
     is_export: bool = False
     """Whether the page has whole records as JSON lines, instead of previews."""
     decoder: Decoder = field(default_factory=Decoder)
     undecoded: dict[str, None] = field(default_factory=dict)
-    """The first reason why a filter could not look into a record. `select` adds it."""
+    """An output of the search: `select` stores here, as the only key, the first decoding error that hid a record's
+    content from a filter. The response reports the error, because matches may be missing."""
 
     @property
     def page_records(self) -> int:
@@ -96,7 +117,11 @@ class Search:
         return EXPORT_PAGE_RECORDS if self.is_export else PAGE_RECORDS
 
     def select(self, message: Message) -> Json | None:
-        """Return the preview of a record, or its line for an export, if it passes the filters."""
+        """Return the page's entry for a record, or None if a filter rejects the record.
+
+        The entry is a preview, or for an export the whole record as a line of JSON. This method may add a decoding
+        error to `undecoded`.
+        """
         if self.until_ms is not None and message.timestamp()[1] >= self.until_ms:
             return None
         if self.key is not None and not self.decoder.has_key(message.key(), self.key):
@@ -105,6 +130,7 @@ class Search:
         key, value = self.decoder.key(message.key()), self.decoder.value(message.value())
         if (key.error or value.error) and not self.undecoded:
             self._note_undecoded(key, value)
+        # The filters see the decoded JSON if there is any, and otherwise the stored bytes.
         contents = key.json or key.data, value.json or value.data
         if self.text and not self._contains_text(contents, headers):
             return None
@@ -189,12 +215,12 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     online, offline = _partitions(admin, topic, wanted.partition)
     uncommitted = not target.reads_committed if wanted.uncommitted is None else wanted.uncommitted
     ends = list_offsets(admin, [(topic, number) for number in online], "latest", committed=not uncommitted)
-    stops = _stops(admin, wanted, ends)
+    stops = _stop_offsets(admin, wanted, ends)
     offsets_after_stops = sum(ends[partition] - stop for partition, stop in stops.items())
     ends |= stops
     bounds = _read_bounds(admin, ends, wanted.floor)
-    clamps: list[str] = []
-    origin = _find_origin(admin, wanted, bounds, clamps.append)
+    clamp_warnings: list[str] = []
+    origin = _find_origin(admin, wanted, bounds, clamp_warnings.append)
     scan = Scan(wanted, bounds, origin)
     if scan.remaining():
         with target.consumer(_settings(uncommitted=uncommitted)) as consumer:
@@ -202,8 +228,9 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     records = scan.take_page()
     if uncommitted and records:
         _mark_transactions(target, admin, topic, records)
-    # A search by time starts at the next record, so it needs no warning.
-    warnings = clamps if wanted.position.kind is positions.Kind.OFFSET else []
+    # A position outside the log was moved to the nearest offset inside it. That needs a warning only if the user typed
+    # an offset, because a search by time is expected to start at the next record.
+    warnings = clamp_warnings if wanted.position.kind is positions.Kind.OFFSET else []
     return {
         "records": records,
         "origin": {str(number): offset for number, offset in origin.items()},
@@ -246,10 +273,15 @@ def _find_origin(
     return origin
 
 
-def _stops(
+def _stop_offsets(
     admin: AdminClient, wanted: Search, ends: Mapping[positions.Partition, int]
 ) -> dict[positions.Partition, int]:
-    """Return the offsets at which the end time stops a search before the end of a partition."""
+    """Return the offset at which a search with an end time stops, for each partition where that is before the log end.
+
+    Producers set the timestamps, so older records can follow the first record that reaches the end time. The search
+    reads `LOOKAHEAD_OFFSETS` further to find them. The response counts the offsets after that as `afterUntil`, and the
+    browser can request them with `Search.reads_all`.
+    """
     if wanted.until_ms is None or wanted.reads_all:
         return {}
     stops = {}
@@ -267,7 +299,12 @@ def _settings(*, uncommitted: bool) -> Json:
 
 
 def _mark_transactions(target: Target, admin: AdminClient, topic: str, records: list[Json]) -> None:
-    """Set `transaction` in records that are not committed. Only a second read tells which were aborted."""
+    """Set the field `transaction` to "aborted" or "open" in each of the `records` that is not committed.
+
+    A consumer with read_uncommitted does not learn which records are committed. This function therefore reads the same
+    offsets again with read_committed. A record that the second read omits was aborted if it is before the partition's
+    last stable offset. From that offset on, records are marked as open.
+    """
     offsets: dict[int, list[int]] = {}
     for record in records:
         offsets.setdefault(record["partition"], []).append(record["offset"])
@@ -331,10 +368,20 @@ def _partitions(admin: AdminClient, topic: str, only: int | None) -> tuple[list[
 
 
 class Scan:
-    """Collects each partition's matches that are nearest to its cursor, and merges them by timestamp."""
+    """Reads the records for one page. Call `run` to collect matches, and then `take_page` once.
+
+    Any partition could supply the whole page, so the scan collects up to a page of matches from each partition. With
+    many partitions it collects fewer, so that the total stays within `MAX_CANDIDATES`.
+
+    Kafka's protocol reads only forwards. A backward scan therefore works in *rounds*. Each round reads a *window*, the
+    last offsets before the cursor, from each partition that needs more matches, and then moves the cursor to the start
+    of the window. The first window is small, because without a filter every record matches. Each later window is four
+    times as long, so that a search for rare records needs few rounds. For example, from offset 1000 the scan reads 950
+    to 999, then 750 to 949, and then the rest.
+    """
 
     def __init__(self, wanted: Search, bounds: Mapping[int, range], cursor: Mapping[int, int]) -> None:
-        self._wanted = wanted
+        self._search = wanted
         self._bounds = bounds
         self.cursor = dict(cursor)
         """By partition number, the boundary between the offsets that were searched and the rest."""
@@ -342,51 +389,54 @@ class Scan:
         """Each partition's matches, in the search's direction."""
         unfinished = sum(bool(self._unread(number)) for number in bounds)
         equal_share = MAX_CANDIDATES // max(1, unfinished)
-        self._quota = min(wanted.page_records, max(1, equal_share))
+        self._max_matches_per_partition = min(wanted.page_records, max(1, equal_share))
         """The most matches that are collected in one partition."""
 
     def _unread(self, number: int) -> range:
+        """Return the offsets of partition `number` that the scan has not searched yet."""
         bounds, cursor = self._bounds[number], self.cursor[number]
-        return range(bounds.start, cursor) if self._wanted.backward else range(cursor, bounds.stop)
+        return range(bounds.start, cursor) if self._search.backward else range(cursor, bounds.stop)
 
     def remaining(self) -> int:
         """Return the number of offsets beyond the cursor."""
         return sum(len(self._unread(number)) for number in self._bounds)
 
     def run(self, consumer: Consumer) -> None:
-        """Read until each partition has its quota of matches or no more records, or until the time is up."""
+        """Read until each partition has enough matches or no more records, or until `SEARCH_S` has passed."""
         deadline = time.monotonic() + SEARCH_S
-        window = min(self._quota, PAGE_RECORDS)
+        window = min(self._max_matches_per_partition, PAGE_RECORDS)
         while True:
             pending = self._pending_ranges()
             if not pending:
                 return
-            if self._wanted.backward:
+            if self._search.backward:
                 windows = {number: unread[-window:] for number, unread in pending.items()}
                 self._read_backward(consumer, windows, deadline)
             else:
                 self._read_forward(consumer, pending, deadline)
             if time.monotonic() > deadline:
                 return
-            window = min(4 * window, _MAX_WINDOW)
+            window = min(4 * window, _MAX_WINDOW_OFFSETS)
 
     def _pending_ranges(self) -> dict[int, range]:
         """Return the unread offsets of each partition that has any and needs more matches."""
         pending = {}
         for number in self._bounds:
             unread = self._unread(number)
-            if unread and len(self._matches[number]) < self._quota:
+            if unread and len(self._matches[number]) < self._max_matches_per_partition:
                 pending[number] = unread
         return pending
 
     def _read_forward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
+        """Read each range until its partition has enough matches, and advance the cursor past what was read."""
+
         def visit(message: Message) -> bool:
             number = message.partition() or 0
             self.cursor[number] = (message.offset() or 0) + 1
-            record = self._wanted.select(message)
+            record = self._search.select(message)
             if record:
                 self._matches[number].append(record)
-            return len(self._matches[number]) >= self._quota
+            return len(self._matches[number]) >= self._max_matches_per_partition
 
         def should_stop(complete: set[int]) -> bool:
             if time.monotonic() < deadline:
@@ -396,26 +446,31 @@ class Scan:
                 return True
             return any(self.cursor[number] > offsets.start for number, offsets in ranges.items())
 
-        for number in _read(consumer, self._wanted.topic, ranges, visit, should_stop):
+        for number in _read(consumer, self._search.topic, ranges, visit, should_stop):
             self.cursor[number] = ranges[number].stop
 
     def _read_backward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
         # A window is read forwards, so a deque with a maximum length keeps the newest matches.
-        newest = {number: deque[Json](maxlen=self._quota - len(self._matches[number])) for number in ranges}
-        # A partly read window is discarded, so the first round ignores the deadline until it completes a window. A
-        # window that is longer than the first one shows that an earlier round has made progress.
-        first_window = min(self._quota, PAGE_RECORDS)
+        """Read one round of windows. For each complete window, keep its newest matches and move the cursor."""
+        newest = {
+            number: deque[Json](maxlen=self._max_matches_per_partition - len(self._matches[number]))
+            for number in ranges
+        }
+        # A request must move the cursor, or the browser would repeat the same request forever. A partly read window is
+        # discarded, so the first round ignores the deadline until it completes a window. A window that is longer than
+        # the first one shows that an earlier round has already moved the cursor.
+        first_window = min(self._max_matches_per_partition, PAGE_RECORDS)
         has_advanced = any(len(offsets) > first_window for offsets in ranges.values())
 
         def visit(message: Message) -> None:
-            record = self._wanted.select(message)
+            record = self._search.select(message)
             if record:
                 newest[message.partition() or 0].append(record)
 
         def should_stop(complete: set[int]) -> bool:
             return time.monotonic() > deadline and (has_advanced or bool(complete))
 
-        for number in _read(consumer, self._wanted.topic, ranges, visit, should_stop):
+        for number in _read(consumer, self._search.topic, ranges, visit, should_stop):
             matches = newest[number]
             self._matches[number] += reversed(matches)
             if len(matches) == matches.maxlen:
@@ -425,17 +480,23 @@ class Scan:
                 self.cursor[number] = ranges[number].start
 
     def take_page(self) -> list[Json]:
-        """Return the first matches in the search's direction, and move the cursor back to the first one left over."""
-        backward = self._wanted.backward
+        """Merge the partitions' matches by timestamp, and return the first page of them in the search's direction.
+
+        The scan may have collected more matches than fit. The cursor of such a partition is moved back to its first
+        match that is not on the page, so that the next page finds that match again.
+        """
+        backward = self._search.backward
         merged = heapq.merge(*self._matches.values(), key=lambda match: match["timestamp"], reverse=backward)
         page: list[Json] = []
         taken = dict.fromkeys(self._matches, 0)
-        for record in islice(merged, self._wanted.page_records):
+        for record in islice(merged, self._search.page_records):
             page.append(record)
             number = record["partition"]
             taken[number] += 1
-            # This partition's next match is unknown, and may precede the other partitions' remaining matches.
-            if taken[number] == self._quota and self._unread(number):
+            # The page now has all the matches that were collected from this partition. If the partition has unread
+            # offsets, its next match may belong before the other partitions' remaining matches. End the page here to
+            # keep the order.
+            if taken[number] == self._max_matches_per_partition and self._unread(number):
                 break
         for number, matches in self._matches.items():
             if taken[number] < len(matches):
@@ -454,7 +515,10 @@ def _read(
 ) -> set[int]:
     """Call `visit` with each record in `ranges`, and return the partitions whose range was read completely.
 
-    If `visit` returns True, the rest of that partition is skipped. Raises ClickException.
+    `ranges` has the offsets to read by partition number. If `visit` returns True, the rest of that record's partition
+    is skipped. `should_stop` is called before each poll with the partitions that are complete so far, and ends the
+    whole read by returning True. The partitions are unassigned before the function returns, so the caller can use the
+    consumer again. Raises ClickException.
     """
     from confluent_kafka import TopicPartition
 

@@ -1,7 +1,11 @@
-"""Turns the results of the console's queries into its JSON responses.
+"""Defines the JSON that the console's server sends to the browser.
 
-The overview and the topic details have the same fields as the broker's `/v1/overview` and `/v1/topics/NAME`, so that the
-front end displays both with the same code.
+`server` gets a dataclass of `results` from `queries`, and passes it to the function here that matches the URL. These
+functions send no requests. A value that is unknown becomes null. If the broker did not provide a whole section, such as
+the ACLs, the response has the reason in the field `problem`.
+
+Brokers serve the same front end on their own HTTP port. The overview and the topic details therefore have the same
+fields as a broker's `/v1/overview` and `/v1/topics/NAME`, so that the front end displays both with the same code.
 """
 
 from __future__ import annotations
@@ -31,11 +35,14 @@ Json = dict[str, Any]
 
 
 def overview_json(cluster: ClusterSummary) -> Json:
-    """Return the response of `/v1/overview`."""
+    """Return the response of `/v1/overview`.
+
+    A topic's field `short` lists the partitions that have fewer in-sync replicas than replicas.
+    """
     return {
         "cluster": cluster.server,
         "timeMs": cluster.time_ms,
-        "brokers": [_broker(broker) for broker in cluster.brokers],
+        "brokers": [_broker_json(broker) for broker in cluster.brokers],
         "topics": [
             {"name": topic.name, "leaders": topic.leaders, "short": topic.under_replicated}
             for topic in cluster.topics
@@ -45,7 +52,7 @@ def overview_json(cluster: ClusterSummary) -> Json:
     }
 
 
-def _broker(broker: BrokerSummary) -> Json:
+def _broker_json(broker: BrokerSummary) -> Json:
     return {
         "id": broker.broker_id,
         "state": "running" if broker.address else "unavailable",
@@ -70,15 +77,17 @@ def policies_json(policies: Mapping[str, TopicPolicy]) -> Json:
 
 def topic_json(topic: TopicDetails) -> Json:
     """Return the response of `/v1/topics/NAME`."""
-    settings = {"config": None, "defaults": None} if topic.settings is None else _settings(topic.settings)
+    settings = (
+        {"config": None, "defaults": None} if topic.settings is None else _settings_json(topic.settings)
+    )
     return {
         "name": topic.name,
-        "partitions": [_partition(partition) for partition in topic.partitions],
+        "partitions": [_partition_json(partition) for partition in topic.partitions],
         **settings,
     }
 
 
-def _partition(partition: PartitionDetails) -> Json:
+def _partition_json(partition: PartitionDetails) -> Json:
     info = partition.info
     return {
         "partition": info.partition,
@@ -92,14 +101,18 @@ def _partition(partition: PartitionDetails) -> Json:
     }
 
 
-def _settings(settings: Settings | Unavailable) -> Json:
+def _settings_json(settings: Settings | Unavailable) -> Json:
     if isinstance(settings, Unavailable):
         return {"problem": settings.reason}
     return {"config": settings.own, "defaults": settings.defaults}
 
 
 def groups_json(groups: GroupList) -> Json:
-    """Return the response of `/v1/groups`."""
+    """Return the response of `/v1/groups`.
+
+    Every group has a name, a type and a state. A group that was described also has its number of members. If its
+    progress is known too, `lags`, `losses` and `skips` each map a topic's name to a count.
+    """
     rows = []
     for listing in groups.listings:
         row: Json = {"name": listing.name, "type": listing.type, "state": listing.state}
@@ -112,7 +125,7 @@ def groups_json(groups: GroupList) -> Json:
             row["losses"] = {topic: progress.lost for topic, progress in by_topic.items()}
             row["skips"] = {topic: progress.skipped for topic, progress in by_topic.items()}
             if listing.type == SHARE:
-                row |= _failed(total_failed(progress.failed for progress in by_topic.values()))
+                row |= _failed_records_json(total_failed(progress.failed for progress in by_topic.values()))
         rows.append(row)
     return {"groups": rows, "errors": groups.errors}
 
@@ -126,22 +139,25 @@ def group_json(details: GroupDetails) -> Json:
         "state": group.state,
         "coordinator": group.coordinator,
         "assignor": group.assignor,
-        "settings": None if details.share_settings is None else _settings(details.share_settings),
-        "members": [_member(member) for member in group.members],
-        "partitions": [_progress(progress, is_shared=group.type == SHARE) for progress in details.partitions],
+        "settings": None if details.share_settings is None else _settings_json(details.share_settings),
+        "members": [_member_json(member) for member in group.members],
+        "partitions": [
+            _progress_json(progress, is_share_group=group.type == SHARE) for progress in details.partitions
+        ],
     }
     if group.type == SHARE:
-        response |= _failed(total_failed(row.failed for row in details.partitions))
+        response |= _failed_records_json(total_failed(row.failed for row in details.partitions))
     return response
 
 
-def _failed(failed: FailedRecords | None) -> Json:
+def _failed_records_json(failed: FailedRecords | None) -> Json:
+    """Return how many records a share group has dropped or sent to a dead-letter topic, or nulls if that is unknown."""
     if failed is None:
         return {"dropped": None, "deadLetters": None}
     return {"dropped": failed.dropped, "deadLetters": failed.dead_letters}
 
 
-def _member(member: Member) -> Json:
+def _member_json(member: Member) -> Json:
     return {
         "id": member.member_id,
         "client": member.client_id,
@@ -150,7 +166,12 @@ def _member(member: Member) -> Json:
     }
 
 
-def _progress(progress: PartitionLag, *, is_shared: bool) -> Json:
+def _progress_json(progress: PartitionLag, *, is_share_group: bool) -> Json:
+    """Return a group's progress in one partition.
+
+    A consumer group assigns a partition to one member, which is `member`. The members of a share group read a partition
+    together, so they appear only in `members`.
+    """
     member_ids = [member.member_id for member in progress.members]
     return {
         "topic": progress.topic,
@@ -161,7 +182,7 @@ def _progress(progress: PartitionLag, *, is_shared: bool) -> Json:
         "lost": progress.lost,
         "skipped": progress.skipped,
         "recoverFrom": progress.recover_from,
-        "member": member_ids[0] if member_ids and not is_shared else None,
+        "member": member_ids[0] if member_ids and not is_share_group else None,
         "members": member_ids,
     }
 
@@ -170,10 +191,10 @@ def acls_json(listed: AclList | Unavailable) -> Json:
     """Return the response of `/v1/acls`."""
     if isinstance(listed, Unavailable):
         return {"acls": [], "problem": listed.reason}
-    return {"acls": [_acl(acl) for acl in listed.acls]}
+    return {"acls": [_acl_json(acl) for acl in listed.acls]}
 
 
-def _acl(acl: Acl) -> Json:
+def _acl_json(acl: Acl) -> Json:
     return {
         "principal": acl.principal,
         "type": acl.resource_type,

@@ -1,6 +1,8 @@
-"""The results of the console's queries, and the values that follow from them. This module sends no request.
+"""The dataclasses that describe a cluster for the console, and the functions that compute them from Kafka's responses.
 
-`queries` fills these types, and `responses` turns them into JSON. None means that a value is unknown.
+`queries` sends the requests and fills these types, and `responses` turns them into JSON. This module sends no request
+itself. A field is None if its value is unknown, for example because a partition is offline or the user lacks a
+permission, unless its description gives None another meaning.
 """
 
 from __future__ import annotations
@@ -18,7 +20,9 @@ if TYPE_CHECKING:
     from strandline_cli.client.admin.topics import PartitionInfo, Setting
 
 NO_LEADER: Final = -1
+"""The leader id that Kafka's metadata reports for an offline partition."""
 _SHARE_PREFIXES: Final = ("share.", "errors.deadletterqueue.")
+"""The prefixes of the group configs that apply to share groups."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +44,13 @@ class BrokerSummary:
 
 @dataclass(frozen=True, slots=True)
 class TopicSummary:
-    """A topic with the leader of each partition, and the numbers of its under-replicated partitions."""
+    """A topic as the overview shows it."""
 
     name: str
     leaders: list[int]
+    """The id of each partition's leader, or `NO_LEADER`, in the order of the partitions."""
     under_replicated: list[int]
+    """The partitions that have fewer in-sync replicas than replicas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +69,16 @@ class ClusterSummary:
     """The brokers, and the topics that the user may describe."""
 
     server: str
+    """The first bootstrap address, which the console shows as the name of the cluster."""
     time_ms: int
+    """When the summary was made, as a Unix time."""
     brokers: list[BrokerSummary]
     topics: list[TopicSummary]
     offline_count: int
+    """The number of partitions without a leader."""
     is_restricted: bool
-    """Whether no topic is visible, and the user may not create every topic either."""
+    """True if no topic is visible and the user lacks the permission Create on the cluster. The browser then explains
+    that ACLs may hide topics, instead of reporting an empty cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +87,9 @@ class PartitionDetails:
 
     info: PartitionInfo
     stable_offset: int | None
+    """The last stable offset, at which consumers with read_committed stop because a transaction is open."""
     record_count: int | None
+    """Exact for a small partition. For a large one it is the number of offsets, which may be too high."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,8 +114,11 @@ class GroupList:
     """The groups of every type. Only consumer and share groups are described, and have progress by topic."""
 
     listings: list[GroupListing]
+    """Every group, in order of name."""
     described: Mapping[str, Group]
+    """The groups whose members were read, by name."""
     progress: Mapping[str, Mapping[str, TopicProgress]]
+    """The lag of the described groups, by group name and then by topic."""
     errors: list[str]
     """The reasons why groups may be missing."""
 
@@ -125,7 +140,10 @@ class AclList:
 
 
 def summarize_cluster(metadata: Any, server: str, time_ms: int, *, is_restricted: bool) -> ClusterSummary:
-    """Count each broker's leaders and replicas in librdkafka's `ClusterMetadata`, and find the partitions that lack any."""
+    """Build the overview from `metadata`, which is librdkafka's `ClusterMetadata`.
+
+    This counts the partitions that each broker leads and replicates, and finds the offline and under-replicated ones.
+    """
     leader_counts: Counter[int] = Counter()
     replica_counts: Counter[int] = Counter()
     topics = []

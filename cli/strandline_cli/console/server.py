@@ -1,8 +1,20 @@
-"""The console's HTTP server: access checks, routes, and limits on concurrent work.
+"""The HTTP server of `strandline console`, which shows a cluster in the user's browser.
 
-Every request must have a loopback name as its Host, which defeats DNS rebinding, and no foreign Origin. Every request
-under `/v1/` must also have the token in its Authorization header. The console sets no cookie, because browsers send
-cookies to every port of a host, including the ports of other users' programs. There is no access log.
+The server delivers the front end's files, and the JSON under `/v1/` that the front end requests. It reads the cluster
+with the user's credentials, so it must keep out other users of the machine and the web sites that the browser has open.
+`ConsoleServer._check_access` applies three rules:
+
+1. The Host header must be a loopback name. This defeats DNS rebinding, in which a site points its own name at 127.0.0.1
+   so that the browser lets the site read the responses.
+2. The Origin header, if there is one, must be the console's own.
+3. Every request except those for the front end's files must have the *token* in its Authorization header. The token is
+   a random secret in the URL that the console prints at its start.
+
+The console sets no cookie, because browsers send cookies to every port of a host, including the ports of other users'
+programs. There is no access log.
+
+Kafka's clients block, so their calls run on threads (`_Workers`). The browser polls, possibly from several tabs, so the
+responses that describe the cluster are cached briefly (`ConsoleServer._cached`). Records are never cached.
 """
 
 from __future__ import annotations
@@ -47,20 +59,25 @@ _T = TypeVar("_T")
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 MAX_CONNECTIONS: Final = 64
+"""The most open connections. A further connection closes the oldest one."""
 MAX_SEARCHES: Final = 4
+"""The number of threads for requests that read records."""
 MAX_QUERIES: Final = 8
+"""The number of threads for all other requests to the brokers."""
 _MAX_BODY_BYTES: Final = 1 << 20
-_MAX_CACHED: Final = 64
-_CACHE_S: Final = 1.0
+_MAX_CACHED_RESPONSES: Final = 64
+_MIN_CACHE_S: Final = 1.0
 _CACHE_FACTOR: Final = 3
-"""A response is cached for this multiple of the time that it took, up to `_MAX_CACHE_S`."""
+"""A response is cached for this multiple of the time that it took to compute, between `_MIN_CACHE_S` and
+`_MAX_CACHE_S`. An expensive query is thus repeated less often."""
 _MAX_CACHE_S: Final = 10.0
 _LOOPBACK: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d{1,5})?", re.IGNORECASE)
-_TOPIC: Final = "{name:[A-Za-z0-9._-]{1,249}}"
+_TOPIC_SEGMENT: Final = "{name:[A-Za-z0-9._-]{1,249}}"
+"""The part of a route that matches a legal Kafka topic name, and stores it as `name`."""
 
 
 class _BusyError(Exception):
-    """All threads for this kind of request are in use."""
+    """All threads for this kind of request are in use, and their queue is full. The browser receives status 429."""
 
 
 class _CachedResponse(NamedTuple):
@@ -80,26 +97,36 @@ def _is_reusable(task: asyncio.Task[_CachedResponse]) -> bool:
 
 
 class _Workers:
-    """Runs blocking calls on a fixed number of threads, with an equally long queue."""
+    """Runs blocking calls on a fixed number of threads.
+
+    As many calls may wait as there are threads. Further calls are rejected at once, so that requests cannot pile up
+    while the brokers are slow.
+    """
 
     def __init__(self, threads: int) -> None:
         self._executor = ThreadPoolExecutor(threads, thread_name_prefix="console")
-        self._capacity = 2 * threads
+        self._free_slots = 2 * threads
         """How many more calls may run or wait."""
 
     async def run(self, call: Callable[[], _T]) -> _T:
         """Return the result of `call`. Raises _BusyError."""
-        if not self._capacity:
+        if not self._free_slots:
             raise _BusyError
-        self._capacity -= 1
+        self._free_slots -= 1
         try:
             return await asyncio.get_running_loop().run_in_executor(self._executor, call)
         finally:
-            self._capacity += 1
+            self._free_slots += 1
 
 
 class ConsoleServer:
-    """Serves the front end and its data."""
+    """Serves the front end and its data.
+
+    `queries` reads through Kafka's protocol, and `status` adds details from a broker's HTTP port. `objects` is None
+    without access to the cluster store, and the views of users, tenants and rebalances are then absent. `codec` decodes
+    records that have a schema, if it is given. `cluster_options` are the connection options for the commands that the
+    console suggests.
+    """
 
     def __init__(
         self,
@@ -127,10 +154,11 @@ class ConsoleServer:
         app = web.Application(client_max_size=_MAX_BODY_BYTES, middlewares=[self._check_access, _map_errors])
         assets.add_routes(app)
         queries, run = self._queries, self._query_workers.run
+        # For each path under /v1/ whose response is cached, the function that builds the response.
         cached: dict[str, Callable[[web.Request], Awaitable[Any]]] = {
             "session": self._session,
             "overview": self._overview,
-            f"topics/{_TOPIC}": self._topic,
+            f"topics/{_TOPIC_SEGMENT}": self._topic,
             "counts": lambda request: run(lambda: queries.record_counts(request.query.getall("topic", []))),
             "policies": lambda request: run(
                 lambda: policies_json(queries.topic_policies(request.query.getall("topic", [])))
@@ -146,8 +174,8 @@ class ConsoleServer:
             cached["rebalances"] = lambda _: objects.rebalances()
         for path, build in cached.items():
             app.router.add_get(f"/v1/{path}", self._cached(build))
-        app.router.add_post(f"/v1/topics/{_TOPIC}/search", self._search)
-        record = f"/v1/topics/{_TOPIC}/records/{{partition:[0-9]{{1,9}}}}/{{offset:[0-9]{{1,18}}}}"
+        app.router.add_post(f"/v1/topics/{_TOPIC_SEGMENT}/search", self._search)
+        record = f"/v1/topics/{_TOPIC_SEGMENT}/records/{{partition:[0-9]{{1,9}}}}/{{offset:[0-9]{{1,18}}}}"
         app.router.add_get(record, self._record)
         app.router.add_get(f"{record}/value", self._value)
         app.router.add_get(f"{record}/line", self._line)
@@ -186,13 +214,17 @@ class ConsoleServer:
         return await handler(request)
 
     def _cached(self, build: Callable[[web.Request], Awaitable[Any]]) -> _Handler:
-        """Return a handler whose concurrent and recent requests for one URL share a response."""
+        """Return a handler that responds with the result of `build` as JSON, and caches it by URL.
+
+        The cache holds tasks instead of results. A request that arrives while the response is being computed therefore
+        waits for the same task and sends nothing to the brokers. An error is not cached.
+        """
 
         async def compute(request: web.Request) -> _CachedResponse:
             began = time.monotonic()
             body = orjson.dumps(await build(request))
             now = time.monotonic()
-            lifetime_s = min(max(_CACHE_S, _CACHE_FACTOR * (now - began)), _MAX_CACHE_S)
+            lifetime_s = min(max(_MIN_CACHE_S, _CACHE_FACTOR * (now - began)), _MAX_CACHE_S)
             return _CachedResponse(body, expires_at=now + lifetime_s)
 
         async def handle(request: web.Request) -> web.Response:
@@ -201,7 +233,7 @@ class ConsoleServer:
             if task is None or not _is_reusable(task):
                 task = asyncio.create_task(compute(request))
             self._cache[request.path_qs] = task
-            if len(self._cache) > _MAX_CACHED:
+            if len(self._cache) > _MAX_CACHED_RESPONSES:
                 self._cache.popitem(last=False)
             # Other requests may wait for the same task, so a cancelled request must not cancel it.
             response = await asyncio.shield(task)
@@ -210,6 +242,7 @@ class ConsoleServer:
         return handle
 
     async def _session(self, _: web.Request) -> dict[str, Any]:
+        """Tell the front end who the user is, and which views and features this console supports."""
         stored = ["users", "tenants", "rebalances"] if self._objects else []
         return {
             "server": "console",
@@ -249,6 +282,8 @@ class ConsoleServer:
         return _json(orjson.dumps(page))
 
     async def _read_record(self, request: web.Request) -> Any:
+        """Return the Kafka message that the request's URL names."""
+
         def read() -> Any:
             target, admin = self._queries.connect()
             uncommitted = request.query.get("uncommitted") == "true"
@@ -270,16 +305,20 @@ class ConsoleServer:
         )
 
     async def _record(self, request: web.Request) -> web.Response:
+        """Respond with the details of one record, cut to the limits of `payloads.FULL`."""
         message, key, value = await self._decode_record(request)
         return _json(
             orjson.dumps(payloads.to_json(message, key, value, read_headers(message), payloads.FULL))
         )
 
     async def _line(self, request: web.Request) -> web.Response:
+        """Respond with one whole record as a line of an export. The browser uses this for lines too long for a page."""
         message, key, value = await self._decode_record(request)
         return _json(json_line(message, key, value, read_headers(message) or ()))
 
     async def _skip(self, request: web.Request) -> web.Response:
+        """Respond with the command that would move a group past a record. This changes nothing in the cluster."""
+
         def plan() -> dict[str, Any]:
             group = self._queries.find_group(request.query.get("group", ""))
             target, admin = self._queries.connect()
@@ -288,6 +327,7 @@ class ConsoleServer:
         return _json(orjson.dumps(await self._search_workers.run(plan)))
 
     async def _value(self, request: web.Request) -> web.Response:
+        """Respond with the stored bytes of a record's value, as a download so that the browser does not interpret them."""
         value = (await self._read_record(request)).value() or b""
         headers = {**assets.HEADERS, "Content-Disposition": "attachment"}
         return web.Response(body=value, content_type="application/octet-stream", headers=headers)
@@ -301,6 +341,7 @@ def _position(request: web.Request) -> tuple[str, int, int]:
 
 @web.middleware
 async def _map_errors(request: web.Request, handler: _Handler) -> web.StreamResponse:
+    """Turn the expected exceptions of all handlers into an HTTP status with a message that the front end shows."""
     from confluent_kafka import KafkaException
 
     try:

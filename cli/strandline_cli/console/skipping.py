@@ -1,7 +1,11 @@
-"""Builds the command that moves a consumer group past one record. The console shows the command, and never runs it.
+"""Builds the command that moves a consumer group past one record, such as a record on which its consumers keep failing.
 
-The command has an absolute offset, the record's plus one. A committed offset plus one would be wrong, because the
-committed offset may be that of a transaction marker, and a relative move would skip more each time it runs.
+The console never changes the cluster. It shows this command together with the number of records that it would skip, and
+the user runs the command in a terminal.
+
+The command names an absolute offset, which is the record's offset plus one. Advancing the group's committed offset by
+one would be wrong for two reasons. The committed offset may point at a transaction marker before the record, so the
+group would still receive the record. And a relative move would skip another record each time the user runs it.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ if TYPE_CHECKING:
     from strandline_cli.client.connection import Target
 
 MAX_COUNTED_OFFSETS: Final = 10_000
+"""Counting the skipped records means reading them, so they are not counted if they span more offsets than this."""
 
 
 def command(group: str, topic: str, partition: int, offset: int, options: ClusterOptions) -> str:
@@ -35,7 +40,12 @@ def plan(
     offset: int,
     options: ClusterOptions,
 ) -> dict[str, Any]:
-    """Return the command and what it skips, or the reason why there is none. Raises ClickException."""
+    """Return the JSON that describes how `group` can skip the record at `offset`. Raises ClickException.
+
+    If no command applies, the only field is `problem`, with the reason. Otherwise the result has the `command` and its
+    effect. The command skips everything from the offset `first` up to and including the record. `records` counts the
+    committed records among these, and `uncommitted` counts the others. Both are None if there are too many to count.
+    """
     if group.type == SHARE:
         return {"problem": "a share group needs no command, because it drops a record at its delivery limit"}
     if "\0" in group.name:
@@ -45,8 +55,8 @@ def plan(
     committed = committed_offsets(admin, [group.name])[group.name].get((topic, partition))
     if committed is not None and committed > offset:
         return {"problem": f"the group is already past this record, at offset {committed}"}
-    first = list_offsets(admin, [(topic, partition)], "earliest").get((topic, partition), 0)
-    offsets = range(max(first, committed or 0), offset + 1)
+    log_start = list_offsets(admin, [(topic, partition)], "earliest").get((topic, partition), 0)
+    offsets = range(max(log_start, committed or 0), offset + 1)
     counts: dict[str, int | None] = {"records": None, "uncommitted": None}
     if len(offsets) <= MAX_COUNTED_OFFSETS:
         counts = _count_records(target, admin, topic, partition, offsets)
@@ -64,7 +74,8 @@ def _count_records(
     target: Target, admin: AdminClient, topic: str, partition: int, offsets: range
 ) -> dict[str, int | None]:
     """Count the committed records in a range, and those of aborted or open transactions."""
-    # A consumer with read_committed receives nothing, not even the end, after an open transaction begins.
+    # A consumer with read_committed receives nothing from the last stable offset on, not even the end of the partition.
+    # A read beyond that offset would wait until it times out, so the committed records are counted only up to it.
     stable_offsets = list_offsets(admin, [(topic, partition)], "latest", committed=True)
     stable_offset = stable_offsets.get((topic, partition), 0)
     decided = range(offsets.start, min(offsets.stop, stable_offset))

@@ -1,6 +1,11 @@
-"""Adds what only a broker's HTTP port reports (sizes, rates, tiers, conditions and moves) to what Kafka's protocol reports.
+"""Adds details from a broker's HTTP port to the console's responses.
 
-Kafka's protocol decides which topics and brokers the console shows. The console works without the HTTP port.
+Kafka's protocol does not report everything that the console shows, such as rates, conditions, replica moves, or which
+part of a log is in the bucket. Every Strandline broker reports these on its HTTP port. `server` first builds a response
+from Kafka's protocol, and then passes it to one of the `extend_` methods of `BrokerStatus`.
+
+The details never add a topic, so the user sees only the topics that Kafka's ACLs allow. They are also optional. If no
+HTTP port can be reached, the console shows what Kafka's protocol reports.
 """
 
 from __future__ import annotations
@@ -24,36 +29,48 @@ logger = logging.getLogger(__name__)
 
 Json = dict[str, Any]
 _TIMEOUT_S: Final = 3.0
-"""Longer than a broker's own timeout for the other brokers."""
-_RETRY_S: Final = 15.0
+"""The time limit of one request. A broker collects its response from the other brokers, so this must be longer than the
+time for which it waits for them."""
+_RETRY_PAUSE_S: Final = 15.0
 """Pause after every address has failed, so that an unreachable port does not delay each response."""
-_MAX_BYTES: Final = 64 << 20
+_MAX_RESPONSE_BYTES: Final = 64 << 20
 _MAX_SHARE_TOPICS: Final = 20
+"""The most topics of a share group that get details. Each topic needs a request of its own."""
+# The fields that are copied from the broker's overview.
 _CLUSTER_FIELDS: Final = (
     *("cluster", "storeAway", "tiered", "conditions", "conditionsLeftOut"),
     *("rebalances", "moves", "movesLeftOut"),
 )
+# The fields that are copied from each partition in the broker's details of a topic.
 _TIER_FIELDS: Final = ("adding", "volumeStart", "bucketEnd", "volumeBytes", "bucketBytes")
 
 
 class BrokerStatus:
-    """Fetches status from `url`, or else from the brokers in the cluster store."""
+    """Fetches details from one broker's HTTP port at a time, and moves on to the next broker when one fails.
+
+    If `url` is given, only that address is used, and an empty `url` disables the requests. If it is None, the addresses
+    of the running brokers are read from the cluster store through `objects`.
+    """
 
     def __init__(self, url: str | None, objects: StoreObjects | None) -> None:
         self._url = url
         self._objects = objects
         self._session = aiohttp.ClientSession()
-        self._candidates: list[str] = []
+        self._urls_to_try: list[str] = []
         """The URLs to try, in order. A URL is removed when it fails."""
         self._retry_at = 0.0
-        """The monotonic time from which an empty `_candidates` is filled again."""
+        """The monotonic time from which an empty `_urls_to_try` is filled again."""
 
     async def close(self) -> None:
         """Close the connections."""
         await self._session.close()
 
     async def extend_overview(self, overview: Json) -> Json:
-        """Return an overview with the fields of the broker's `/v1/overview`. `status` reports whether it has them."""
+        """Return `overview` with the fields of a broker's `/v1/overview` added.
+
+        The field `status` of the result is "available" if a broker responded, "unreachable" if none did, and "none" if
+        the console has no way to find a broker's HTTP port.
+        """
         reported = await self._get("/v1/overview", "topics")
         if reported is None:
             return {**overview, "status": "unreachable" if self._url or self._objects else "none"}
@@ -110,21 +127,30 @@ class BrokerStatus:
         }
 
     async def _get(self, path: str, expected_field: str) -> Json | None:
-        """Return the response of the first broker that responds within the timeout, or None."""
-        if not self._candidates and time.monotonic() >= self._retry_at:
-            self._candidates = await self._find_urls()
+        """Return the JSON at `path` from the first broker that responds, or None if none does or the path is not found.
+
+        A broker that fails is removed from `_urls_to_try`. Once that list is empty, calls return None at once until
+        `_RETRY_PAUSE_S` has passed.
+        """
+        if not self._urls_to_try and time.monotonic() >= self._retry_at:
+            self._urls_to_try = await self._find_urls()
         deadline = time.monotonic() + _TIMEOUT_S
-        while self._candidates and time.monotonic() < deadline:
-            url = self._candidates[0]
+        while self._urls_to_try and time.monotonic() < deadline:
+            url = self._urls_to_try[0]
             try:
                 return await self._fetch(url + path, expected_field)
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
                 logger.debug("%s did not return its status: %r", url, error)
-            self._candidates = [other for other in self._candidates if other != url]
-            self._retry_at = time.monotonic() + _RETRY_S
+            self._urls_to_try = [other for other in self._urls_to_try if other != url]
+            self._retry_at = time.monotonic() + _RETRY_PAUSE_S
         return None
 
     async def _fetch(self, url: str, expected_field: str) -> Json | None:
+        """Return the JSON at `url`, or None for status 404.
+
+        The address may belong to some other server, so a response that lacks `expected_field` or is too large raises
+        ValueError.
+        """
         async with asyncio.timeout(_TIMEOUT_S), self._session.get(url, allow_redirects=False) as response:
             if response.status == 404:
                 return None
@@ -132,7 +158,7 @@ class BrokerStatus:
             body = bytearray()
             async for piece in response.content.iter_any():
                 body += piece
-                if len(body) > _MAX_BYTES:
+                if len(body) > _MAX_RESPONSE_BYTES:
                     raise ValueError("the response is too large")
         document = orjson.loads(body)
         if not isinstance(document, dict) or expected_field not in document:
@@ -149,5 +175,5 @@ class BrokerStatus:
                 return await self._objects.status_urls()
         except (StoreError, TimeoutError) as error:
             logger.debug("the brokers' Leases cannot be listed: %r", error)
-            self._retry_at = time.monotonic() + _RETRY_S
+            self._retry_at = time.monotonic() + _RETRY_PAUSE_S
             return []
