@@ -1,6 +1,15 @@
 """`strandline topics copy`: creates a topic with the records that another topic had at a time, at the same offsets.
 
-This module checks the options and prints the progress and the result. `mirror.topic_copy` makes the copy.
+A user runs this to get back the state before a mistake, such as bad records written at 14:00, without changing the
+original topic. The *source* is the topic that is read. It is in the same cluster as the copy, unless --source-server or
+--source-properties names another one.
+
+This module is the command's user interface. It checks the options and the connections, and then `copy_topic` leads a
+`TopicCopier` from `mirror.topic_copy` through three steps and prints the outcome of each:
+
+1. Plan: find the offset at which the copy of each partition ends, or resume with the offsets of an interrupted run.
+2. Run: copy the records up to these offsets.
+3. Check the source for compaction and for timestamps that are out of order, and warn about them.
 """
 
 from __future__ import annotations
@@ -31,6 +40,7 @@ if TYPE_CHECKING:
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
 _PROGRESS_INTERVAL_S: Final = 5.0
+"""The time between progress messages if the output cannot show a line that updates in place."""
 
 
 @click.command("copy")
@@ -115,7 +125,11 @@ def copy(
 
 
 def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
-    """Check the connection to another cluster. It shares no setting with the target. Raises ClickException."""
+    """Return the address and settings of a source in another cluster, after checking that it responds.
+
+    `server` takes precedence over bootstrap.servers in the file `properties`. No setting of the target cluster applies,
+    so its credentials are never sent to the source. Raises ClickException.
+    """
     from strandline_cli.client.protocol.endpoint import Endpoint
 
     settings, optional = client_settings.load(properties)
@@ -132,13 +146,15 @@ def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
     try:
         Target(servers, Path(), settings, optional=optional).metadata()
     except click.ClickException as error:
-        # The advice names the target's options, so replace them with those of the source.
+        # The error's advice names options such as --server, which belong to the target cluster. For the source, the
+        # user must change --source-server or --source-properties instead.
         message = re.sub(r"(?:--property and )?--(server|properties)\b", r"--source-\1", error.message)
         raise click.ClickException(f"the source cluster: {message}") from None
     return endpoint
 
 
 def _parse_groups(assignments: Sequence[str]) -> dict[str, str]:
+    """Parse the `GROUP=NEW` values of --group, and return the new name by the old one. Raises UsageError."""
     groups: dict[str, str] = {}
     for assignment in assignments:
         old, _, new = (part.strip() for part in assignment.partition("="))
@@ -163,8 +179,8 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
             progress.show("starting" if status.lag is None else f"{plural(status.lag, 'offset')} left")
             return
         if progress.is_enabled or status.lag is None:
-            return
-        # Without a progress line, print an ordinary line at longer intervals.
+            return  # The progress line is not due for an update, or there is no number to print yet.
+        # The output cannot update a line in place, so print a new line at longer intervals.
         if time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S:
             shown_at = time.monotonic()
             click.echo(f"{plural(status.lag, 'offset')} left", err=True)
@@ -191,7 +207,10 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
 
 
 def _print_result(request: CopyRequest, status: MirrorStatus, settings: Mapping[str, str]) -> None:
-    (topic,) = status.topics
+    """Print where each partition of the copy ends, any warnings, and the `settings` that the copy was created with."""
+    (topic,) = (
+        status.topics
+    )  # The status has the format of a mirror, which can copy many topics. A copy has one.
     print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))
     for sentence in (*topic.given_up, *topic.differences):
         warn(sentence)

@@ -1,10 +1,19 @@
 """`strandline topics`: lists, describes, creates, alters, deletes and undeletes topics.
 
-For a local cluster, `list` and `describe` read the cluster store, which has more detail than the Kafka protocol and is
-available while brokers are stopped. `undelete` always uses the store. Everything else uses a Kafka client.
+The commands work with two kinds of cluster. A *remote* cluster is any Kafka cluster at the address `target.server`. A
+*local* cluster is that of `strandline dev`, whose data directory contains the *cluster store*, a database of
+Kubernetes-style objects. The store has more detail than Kafka's protocol, and can be read while the brokers are stopped.
 
-In the store, a *Topic object* declares a topic, and PartitionSets (its *slices*) hold the state of its partitions. A
-*retained* topic has slices but no Topic object in this namespace, usually because of deletionPolicy Retain.
+    command            local cluster                                   remote cluster
+    list, describe     the store, and record counts from the brokers   Kafka's API
+    create, alter      Kafka's API                                     Kafka's API
+    delete             Kafka's API, or the store for an object alone   Kafka's API
+    undelete           the store                                       only through the Kubernetes API
+
+The store describes a topic with two kinds of object. A *Topic object* declares the topic, and its object name can differ
+from the topic's name in Kafka. PartitionSets, also called *slices*, each hold the state of some of the topic's
+partitions. A *retained* topic has slices but no Topic object in this namespace, usually because the object was deleted
+with deletionPolicy Retain. Clients can still use such a topic.
 """
 
 from __future__ import annotations
@@ -66,15 +75,19 @@ if TYPE_CHECKING:
     from strandline_cluster.model import Object, PartitionSet
 
 _MAX_COUNTED_PARTITIONS = 1_000
+"""`list` omits the record counts if the listed topics have more partitions than this in total."""
 _MAX_LISTED_DELETED = 10
 _WIDE_COLUMNS = ("UNPROTECTED", "STORED", "AGE")
+"""The columns of a local cluster's list that only `-o wide` shows."""
 _REMOTE_COLUMNS = ("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE")
 _COUNT_TIMEOUT_S = 3.0
-"""A list must not wait long for a broker, because people use it to find out what is wrong."""
+"""How long `list` waits for the record counts. It is short, because people list topics when brokers are failing."""
+# Added to the error Policy violation of a deletion, which arrives without the broker's explanation.
 _DELETION_ADVICE = (
     "; if a tenant declares the topic or spec.kafkaAdmin protects it, delete its Topic resource instead. Internal topics "
     "cannot be deleted"
 )
+# The warning before a deletion in a remote cluster, where the command cannot read the topic's grace period.
 _REMOTE_DELETION = (
     "the records will be purged after the Topic's deletionGracePeriod (24h by default), regardless of its "
     "deletionPolicy. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on "
@@ -87,8 +100,10 @@ class _StoredTopics:
     """Topics as the store of a local cluster has them."""
 
     objects: Sequence[Object]
+    """The Topic objects."""
     slices: Sequence[PartitionSet]
     retained_names: Sequence[str]
+    """The topics that have slices but no Topic object."""
     deleted_names: Sequence[str]
     """Topics that are hidden from clients, but not purged yet."""
 
@@ -197,14 +212,14 @@ def _list_stored(target: Target, names: Sequence[str], output: str) -> None:
     stored = asyncio.run(_read_stored(data_dir))
     if names:
         stored = _select_stored(stored, names)
-    if _print_stored_objects(stored, output, single=len(names) == 1):
+    if _print_if_machine_readable(stored, output, single=len(names) == 1):
         return
     is_empty = not stored.objects and not stored.retained_names
     if is_empty and asyncio.run(_is_restoring(data_dir)):
         click.echo("no topics until the restore from the bucket ends; see: strandline status", err=True)
         return
     columns, *rows = _stored_table(stored, data_dir, wide=output == WIDE)
-    _count_and_print(target, columns, rows)
+    _print_with_record_counts(target, columns, rows)
     _print_deleted(stored.deleted_names)
 
 
@@ -225,7 +240,7 @@ async def _read_stored(data_dir: Path) -> _StoredTopics:
     )
 
 
-def _print_stored_objects(stored: _StoredTopics, output: str, *, single: bool) -> bool:
+def _print_if_machine_readable(stored: _StoredTopics, output: str, *, single: bool) -> bool:
     """Print the topics if `output` is a machine-readable format, and return whether it is."""
     from strandline_cli.store.summary import topic_name
 
@@ -238,7 +253,7 @@ def _print_stored_objects(stored: _StoredTopics, output: str, *, single: bool) -
 
 
 def _stored_table(stored: _StoredTopics, data_dir: Path, *, wide: bool) -> list[tuple[str, ...]]:
-    """Return the header, followed by a row for each topic."""
+    """Return the table of topics: the header, followed by a row for each topic."""
     from strandline_cli.commands import inspect
     from strandline_cli.store import summary
 
@@ -258,6 +273,7 @@ def _print_deleted(names: Sequence[str]) -> None:
 
 
 async def _is_restoring(data_dir: Path) -> bool:
+    """Return whether the cluster is still being restored from its bucket, so that its topics may not exist yet."""
     from strandline_cluster.model import CLUSTER_STATE, ClusterState
 
     async with open_store(data_dir) as store:
@@ -281,7 +297,8 @@ def _select_stored(stored: _StoredTopics, names: Sequence[str]) -> _StoredTopics
         elif name not in stored.retained_names:
             raise _unknown_topic(name, {*by_either_name, *stored.retained_names})
     retained_names = [name for name in names if name in stored.retained_names]
-    # Only a retained topic's row is built from slices.
+    # The table has a row for each topic that has slices but no object. Drop the slices of the other topics, because
+    # an unselected topic would otherwise appear as retained.
     slices = [slice_ for slice_ in stored.slices if slice_.topic_name in retained_names]
     return _StoredTopics(list(selected_objects.values()), slices, retained_names, deleted_names=[])
 
@@ -295,7 +312,11 @@ def _unknown_topic(name: str, known: set[str]) -> click.ClickException:
 
 
 def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[str, int]:
-    """Return the topics' record counts, as far as the brokers report them."""
+    """Return the number of records by topic name. `partition_counts` has each topic's number of partitions.
+
+    The counts are an optional column, so a failure never fails the command. The result is empty if the local cluster is
+    stopped, if there are too many partitions, or if the brokers do not respond in time.
+    """
     if not target.server and not DataDir(target.data_dir).in_use():
         return {}
     if sum(partition_counts.values()) > _MAX_COUNTED_PARTITIONS:
@@ -309,7 +330,9 @@ def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[
         return {}
 
 
-def _count_and_print(target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
+def _print_with_record_counts(
+    target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]
+) -> None:
     """Print a table of topics, and add their record counts. The first cell of each row is the topic's name."""
     if not rows:
         _explain_empty_list(target)
@@ -327,6 +350,7 @@ def _count_and_print(target: Target, columns: Sequence[str], rows: Sequence[tupl
 
 
 def _explain_empty_list(target: Target) -> None:
+    # A cluster with authentication may hide topics from this user, so an empty list does not prove that it has none.
     if target.server and target.settings.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT":
         click.echo(printable(f"no topics that {user_of(target.settings)} may describe"), err=True)
     else:
@@ -340,7 +364,7 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
     remote_topics = _read_remote(target, names)
     document = listed([topic.to_json() for topic in remote_topics], one=len(names) == 1)
     if not print_object(output, document, (f"topic/{topic.name}" for topic in remote_topics)):
-        _count_and_print(target, _REMOTE_COLUMNS, [topic.to_row() for topic in remote_topics])
+        _print_with_record_counts(target, _REMOTE_COLUMNS, [topic.to_row() for topic in remote_topics])
 
 
 def _read_remote(target: Target, names: Sequence[str]) -> list[_RemoteTopic]:
@@ -387,7 +411,10 @@ def _describe_stored(target: Target, names: Sequence[str], output: str) -> None:
 
 
 def _with_contents(target: Target, descriptions: Sequence[Description]) -> list[Description]:
-    """Add what the brokers report to stored topics, and warn about the parts that are missing."""
+    """Return the descriptions with the offsets, record counts and consumers that the brokers report.
+
+    If the brokers cannot be reached, this only warns, because the stored state is still worth showing.
+    """
     from strandline_cli.store import summary
 
     online_partitions = {}
@@ -408,7 +435,11 @@ def _with_contents(target: Target, descriptions: Sequence[Description]) -> list[
 def _find_stored(
     name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known_names: set[str]
 ) -> Description:
-    """Find a stored topic by object name or Kafka name."""
+    """Return the description of a stored topic, found by object name or Kafka name.
+
+    A topic without a Topic object gets an empty placeholder, and a note explains why. Raises ClickException for an
+    unknown name, with a suggestion from `known_names`.
+    """
     from strandline_cli.commands.inspect import Description
     from strandline_cli.store.summary import topic_name
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
@@ -565,6 +596,8 @@ def alter(
         )
     admin = target.admin()
     for name in names:
+        # Fail early for a topic that does not exist. The check for a change of settings differs, because it must work
+        # for a user who has only the permission AlterConfigs.
         if partitions:
             find_topic(admin, name)
         else:
@@ -614,7 +647,11 @@ def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
 
 
 def _check_configurable(admin: AdminClient, name: str) -> None:
-    """Raise ClickException for an unknown topic. AlterConfigs does not include Describe, which `find_topic` needs."""
+    """Raise ClickException if the topic does not exist.
+
+    `find_topic` would need the permission Describe, which a user with AlterConfigs may lack. AlterConfigs does include
+    DescribeConfigs, so this function requests the topic's settings instead.
+    """
     from confluent_kafka import KafkaError
     from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
@@ -627,12 +664,16 @@ def _check_configurable(admin: AdminClient, name: str) -> None:
 def _read_change(
     admin: AdminClient, name: str, new_settings: Mapping[str, str | None], *, adds_partitions: bool
 ) -> TopicChange:
-    """Return a topic's settings before and after a change. None resets a setting to its default."""
+    """Return a topic's settings before and after a change, from which the caller predicts the loss of records.
+
+    A value of None in `new_settings` removes the topic's own value, so that the inherited value applies afterwards.
+    """
     from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
     from strandline_cluster.topic_config import usable
 
-    # AlterConfigs includes DescribeConfigs, but the permission to add partitions does not.
+    # A user who only adds partitions may lack the permission DescribeConfigs. The command must still work, so it
+    # continues without the settings. A user who may change settings may always read them.
     if not new_settings and not permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
         return TopicChange(name, {}, {}, adds_partitions)
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
@@ -646,7 +687,11 @@ def _read_change(
 
 
 def _inherited_value(setting: ConfigEntry) -> str | None:
-    """Return the value that applies if the topic does not set its own. Kafka lists synonyms in order of precedence."""
+    """Return the value that applies if the topic does not set its own, or None if there is none.
+
+    Kafka reports a setting with its *synonyms*: the values from the topic, the broker and the defaults, in order of
+    precedence. The first one that does not come from the topic is the inherited value.
+    """
     from confluent_kafka.admin import ConfigSource  # type: ignore[attr-defined]
 
     # librdkafka reports the source as a number, although its type hints name the enum.
@@ -695,7 +740,12 @@ def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> No
 
 
 def _objects_to_delete_alone(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
-    """Return the Topic objects that the command deletes without deleting any records, by the name that was given."""
+    """Return the Topic objects to delete from the store while their records stay, by the name that the user gave.
+
+    These are the objects that manage no partitions (see `stalled_topics`). If the user typed kubectl's word order,
+    `delete topic NAME`, they also include the objects with deletionPolicy Retain, because kubectl would keep their
+    records. This function prints a warning for each of those.
+    """
     import asyncio
 
     from strandline_cli.commands import stalled_topics
@@ -774,7 +824,11 @@ def _warn_each(warnings: Iterable[str]) -> None:
 
 
 def _report_results(outcome: str | None, futures: Mapping[str, Future[Any]]) -> None:
-    """Print `outcome`, unless it is None, for each topic that succeeded. Raises ClickException for the others."""
+    """Wait for the request of each topic, and print a line such as "topic/orders created" for each success.
+
+    `outcome` is the end of that line. It is None for a request that only validates, whose success prints nothing. After
+    all topics are handled, one ClickException reports all failures. NoResponseError is raised at once.
+    """
     failures = []
     for name, future in futures.items():
         try:
@@ -786,6 +840,7 @@ def _report_results(outcome: str | None, futures: Mapping[str, Future[Any]]) -> 
             is_deletion_forbidden = outcome == "deleted" and error.message == "Policy violation"
             advice = _DELETION_ADVICE if is_deletion_forbidden else ""
             message = f"topic {name}: {error.message}{advice}"
+            # An error's advice may suggest a command with the placeholder NAME, so fill in the topic.
             failures.append(message.replace("describe NAME", f"describe {name}"))
         else:
             if outcome is not None:

@@ -1,9 +1,18 @@
 """`strandline transactions`: lists, describes and aborts transactions.
 
-A cluster has two views of a transaction. Its *coordinator*, the broker that decides its outcome, knows it by the producer's
-transactional id (`Transaction`). The leader of each partition knows only that a producer has written records that are
-neither committed nor aborted (`OpenWrite`). An open write *hangs* if no coordinator knows of it. Nothing will end it, so
-it blocks the partition's `read_committed` consumers until an administrator aborts it.
+An open transaction blocks the `read_committed` consumers of every partition that it has written to. These commands help
+an administrator to find such a transaction and to end it.
+
+A cluster has two views of a transaction:
+
+- The *coordinator* is the broker that decides whether the transaction commits. It knows the transaction by the
+  producer's transactional id, and reports it as a `Transaction`.
+- The leader of a partition knows only that some producer has written records that are neither committed nor aborted.
+  That is an *open write*, reported as an `OpenWrite`.
+
+Normally each open write belongs to a coordinator's transaction, and `abort TRANSACTIONAL_ID` ends it in all partitions.
+An open write *hangs* if no coordinator knows of it, so that no commit, abort or timeout will ever end it. `list
+--hanging` finds such writes, and `abort --topic --partition --start-offset` aborts one at the partition's leader.
 """
 
 from __future__ import annotations
@@ -49,6 +58,8 @@ _WRITE_COLUMNS: Final = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRAN
 _COORDINATORS_OFFLINE: Final = (
     "partitions of __transaction_state are offline, so some transactional ids have no coordinator"
 )
+# The end of a warning that begins with "a transaction". The command infers that a write hangs from not finding its
+# transactional id, and missing permissions can hide an id that exists.
 _FALSE_HANG_CAVEAT: Final = (
     "also appears to hang if you may not describe its transactional id, or if its coordinator is offline and you may "
     "not describe the topic __transaction_state"
@@ -173,6 +184,9 @@ def _read_partitions(admin: AdminClient, only_topic: str | None) -> _SearchedPar
 
 def _read_open_writes(target: Target, admin: AdminClient, partitions: Sequence[Partition]) -> list[OpenWrite]:
     # An open write keeps the last stable offset below the end offset, so other partitions need no further request.
+    """Return the open writes in these partitions, each with its transactional id if a coordinator knows it."""
+    # An open write keeps a partition's last stable offset below its end offset. A partition in which the two are equal
+    # has no open write, so only the other partitions are asked for their producers.
     stable_offsets = list_offsets(admin, partitions, "latest", committed=True)
     end_offsets = list_offsets(admin, stable_offsets.keys(), "latest")
     blocked = [partition for partition, end in end_offsets.items() if stable_offsets[partition] < end]
@@ -184,7 +198,10 @@ def _read_open_writes(target: Target, admin: AdminClient, partitions: Sequence[P
 
 
 def _abort_by_id(target: Target, transactional_id: str, *, yes: bool) -> None:
-    """Abort a transaction in all its partitions, through its coordinator."""
+    """Abort a transaction in all its partitions, through its coordinator, after the user confirms.
+
+    The producer is also *fenced*: its epoch becomes outdated, so the brokers reject its requests until it restarts.
+    """
     with protocol_admin.connect(target) as admin:
         (transaction,) = queries.describe_transactions(admin, [transactional_id])
         _require_ongoing(transaction)
@@ -193,6 +210,7 @@ def _abort_by_id(target: Target, transactional_id: str, *, yes: bool) -> None:
             f"this discards the transaction's records in {topics}, and its producer fails until it is restarted"
         )
         confirm("Abort the transaction?", yes=yes)
+        # The producer kept running while the prompt waited, so the transaction that the user saw may have ended.
         if not queries.begin_abort(admin, transaction):
             raise click.ClickException(
                 f"the transaction of {transactional_id} has ended meanwhile, and may have been committed; "
@@ -225,6 +243,11 @@ def _require_ongoing(transaction: Transaction) -> None:
 
 
 def _require_partition_and_coordinators(admin: AdminClient, topic: str, partition: int) -> None:
+    """Raise ClickException unless the partition exists and no coordinator is offline.
+
+    While a coordinator is offline, its transactions look like hanging ones. Aborting one of them could discard records
+    that the coordinator has already decided to commit.
+    """
     if partition not in {info.id for info in find_topic(admin, topic).partitions}:
         raise click.ClickException(f"{topic} has no partition {partition}")
     if queries.has_offline_coordinator(admin):
@@ -334,6 +357,7 @@ def _transaction_json(transaction: Transaction) -> dict[str, object]:
 
 
 def _print_writes(writes: Sequence[OpenWrite], output: str, *, if_empty: str) -> None:
+    """Print open writes in the format `output`. `if_empty` is the message that replaces an empty table."""
     names = [f"transaction/{write.transactional_id}" for write in writes if write.transactional_id]
     if print_object(output, {"items": [_write_json(write) for write in writes]}, dict.fromkeys(names)):
         return
@@ -361,7 +385,11 @@ def _caveats(writes: Sequence[OpenWrite]) -> Iterator[str]:
 
 
 def _is_mirrored(write: OpenWrite) -> bool:
-    """Return whether the write was copied from another cluster, which is where its coordinator runs."""
+    """Return whether a Mirror copied the write from another cluster.
+
+    Such a write has no transactional id here, but does not hang, because its coordinator runs in the other cluster. A
+    copied producer id is recognized by `MIRRORED_PRODUCER_BIT`.
+    """
     return write.producer_id >= MIRRORED_PRODUCER_BIT
 
 

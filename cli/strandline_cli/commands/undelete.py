@@ -1,10 +1,18 @@
-"""The warnings of `strandline topics delete`, and the implementation of `strandline topics undelete`.
+"""Implements `strandline topics undelete`, and the warnings with which `topics delete` tells the user about it.
 
-Kafka has no request that undeletes a topic. The command therefore writes a Topic with the annotation
-`strandline.io/undelete` to the cluster store, as a user would with kubectl, and the controller restores the topic.
+A deleted topic is first only hidden from clients. Its records are *purged*, that is removed from storage, after a grace
+period. Until then the cluster store keeps the topic's PartitionSets, the objects with the state of its partitions. A
+`TopicSets` is all PartitionSets of one topic. A name can be reused meanwhile, so several deleted topics and one live
+topic can have the same name, and only their ids differ. A name's *owner* is the Topic object that declares it now, and a
+`World` is a snapshot of all these objects.
 
-A deleted topic keeps its PartitionSets (`TopicSets`) until it is purged. Several deleted topics and one live topic can
-therefore have the same name, and only their ids differ. A name's *owner* is the Topic object that declares it.
+Kafka has no request that undeletes a topic. The command therefore works through the store, as a user would with kubectl:
+
+1. Wait until the controller has finished any deletion of these names that is still under way.
+2. Choose the deleted topic for each name. If any name has none, the command fails before it changes anything.
+3. Request the undelete: set the annotation `strandline.io/undelete` to the topic's id on the name's owner, or create a
+   Topic with that annotation if the name has no owner.
+4. Wait until the controller has restored the topic. In a stopped cluster, it does so at the next start.
 """
 
 from __future__ import annotations
@@ -40,6 +48,7 @@ from strandline_operator.controller.topics.undelete import describe_deleted, par
 from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
 
 TIMEOUT_S = 30.0
+"""The limit for each wait for the controller."""
 POLL_INTERVAL_S = 0.2
 _MAX_LISTED_TOPICS = 10
 
@@ -50,11 +59,12 @@ async def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
         world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
     warnings: list[str] = []
     for name in names:
-        warnings.extend(_deletion_warnings(name, world.owner(name), data_dir))
+        warnings.extend(_warnings_for_topic(name, world.owner(name), data_dir))
     return warnings
 
 
-def _deletion_warnings(name: str, topic: Topic | None, data_dir: Path) -> Iterator[str]:
+def _warnings_for_topic(name: str, topic: Topic | None, data_dir: Path) -> Iterator[str]:
+    """Yield the warnings before the deletion of one topic. `topic` is its Topic object, or None if it has none."""
     period, grace_ms = "24h", DEFAULT_GRACE_PERIOD_MS
     if topic is not None:
         with contextlib.suppress(ValueError):  # The controller then uses the default, too.
@@ -106,6 +116,11 @@ async def _undelete(
     topic_id: str | None,
     is_running: Callable[[], bool],
 ) -> None:
+    """Run the steps in the module's docstring, and print the results. Raises ClickException and StoreError.
+
+    `topic_id` is the value of --id, or None for the topic that was deleted last. `is_running` returns whether a
+    controller runs, because without one there is nothing to wait for. On Kubernetes, the command assumes that one does.
+    """
     world = await _read_after_deletions(store, cluster, names, is_running)
     if world.cluster is None:
         raise click.ClickException(f"there is no Cluster {cluster}")
@@ -156,7 +171,9 @@ def _choose_deleted_topic(world: World, name: str, topic_id: str | None, *, is_r
         raise click.ClickException(
             f"no deleted topic {name} has the id {topic_id}; {describe_deleted(deleted)}"
         )
-    # The controller replaces a new topic that has never had a record. It needs that topic's Topic, and running brokers.
+    # A new topic has taken the name, perhaps because a client created it automatically. The controller replaces that
+    # topic if it has never had a record. For that it needs a Topic object to carry the request, and running brokers that
+    # can confirm that the topic is empty.
     if served is not None and (world.owner(name) is None or not is_running):
         raise _name_taken(world, chosen)
     if topic_id is None and len(deleted) > 1:
@@ -198,7 +215,11 @@ def _is_blocked_by_records(topic: Topic) -> bool:
 
 
 async def _withdraw_request(store: ClusterStore, topic: Topic, sets: TopicSets) -> None:
-    """Remove this command's request, so that the Topic does not stay stalled. Raises StoreError."""
+    """Remove this command's annotation from `topic`, after the controller has rejected the undelete.
+
+    The Topic would otherwise keep its condition Stalled. If the annotation has changed meanwhile, or the Topic is gone,
+    nothing is changed. Raises StoreError.
+    """
     path = pointer("metadata", "annotations", ANNOTATION_UNDELETE)
     with contextlib.suppress(Conflict, NotFound):
         await store.patch_if(
@@ -226,11 +247,14 @@ async def _request_undelete(store: ClusterStore, world: World, sets: TopicSets) 
             "path": pointer("metadata", "annotations"),
             "value": owner.meta.annotations | annotations,
         }
+        # The operation replaces all annotations, so it must fail if another writer has changed them since they were
+        # read.
         tests = [("/metadata/annotations", owner.meta.annotations or None)]
         await store.patch_if(TOPIC, owner.name, uid=owner.uid, tests=tests, operations=[operation])
 
 
 def _topic_object(world: World, sets: TopicSets, annotations: dict[str, str]) -> Object:
+    """Return a new Topic object that declares the deleted topic with the settings that it had. Raises ManifestError."""
     name = topic_object_name(sets.topic_name)
     spec: dict[str, Any] = {"clusterRef": {"name": world.cluster_name}}
     if name != sets.topic_name:
@@ -245,7 +269,11 @@ def _topic_object(world: World, sets: TopicSets, annotations: dict[str, str]) ->
 async def _wait_until_served(
     store: ClusterStore, cluster: str, sets: TopicSets, is_running: Callable[[], bool]
 ) -> bool:
-    """Return True once the topic is served, and False if no controller runs. Raises ClickException."""
+    """Wait until the controller has undeleted the topic and return True, or return False if no controller runs.
+
+    Raises ClickException if the topic is purged first, if a new topic with records has its name, or after `TIMEOUT_S`.
+    In the second case, this function withdraws the request. After a timeout, the request stays in force.
+    """
     deadline = time.monotonic() + TIMEOUT_S
     while is_running():
         world = await read_world(store, cluster)

@@ -1,10 +1,17 @@
-"""`strandline users`: manages SCRAM users in a `strandline dev` cluster, in a users file, or through Kafka's API.
+"""`strandline users`: adds, removes and lists the users that authenticate with SASL.
 
-Each of these three places is a `_UserStore`, so a command chooses the store once and then treats them alike. A user has
-one *credential*, a salted hash of the password, for each SCRAM mechanism.
+Users can be kept in three places. Each place has a class that implements `_UserStore`, so a command chooses the class
+once and then works the same way with all of them:
 
-Passwords come from a prompt or standard input, because other users of the machine can see command-line arguments. Only
-salted SCRAM credentials are stored. Running brokers reload changes automatically.
+    `_KafkaUsers`   any cluster, through Kafka's API      with --server or --properties
+    `_FileUsers`    a users file that brokers read        with --file
+    `_DevUsers`     the store of `strandline dev`         by default
+
+Passwords are never stored. A user instead has one *credential*, a salted hash of the password, for each SCRAM mechanism.
+Running brokers reload changed credentials automatically.
+
+The password comes from a prompt or from standard input. There is no option for it, because other users of the machine
+can see a process's arguments.
 """
 
 from __future__ import annotations
@@ -65,6 +72,7 @@ if TYPE_CHECKING:
     from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_INPUT_BYTES = 1 << 16
+"""The most bytes that `_read_password` reads after the first line."""
 _REMOVAL_WARNING = (
     "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
 )
@@ -132,7 +140,11 @@ def _choose_store(target: Target, file: Path | None) -> _UserStore:
 
 
 def _uses_api(target: Target, file: Path | None) -> bool:
-    """Return whether to use Kafka's API. A data directory takes precedence over the environment. Raises UsageError."""
+    """Return whether the command uses Kafka's API instead of a file or a data directory. Raises UsageError.
+
+    An option on the command line always decides. A server that is set only in the environment is used if there is no
+    data directory. If there is one, the data directory is used, and this function prints a warning that says so.
+    """
     source = click.get_current_context().get_parameter_source
     names_server = any(
         source(name) is click.core.ParameterSource.COMMANDLINE for name in ("server", "properties")
@@ -228,7 +240,9 @@ def _read_password(password_stdin: bool) -> str:
     """Read the password. Raises ValueError if the input is not valid text."""
     if password_stdin or not sys.stdin.isatty():
         data = sys.stdin.buffer.readline()
-        if b"\0" in data:  # In UTF-16 a newline has two bytes, so `readline` may stop inside it.
+        # A zero byte suggests UTF-16. A newline has two bytes there, so `readline` may have stopped in the middle of a
+        # character. Read the rest, so that the input can be decoded before it is split into lines.
+        if b"\0" in data:
             data += sys.stdin.buffer.read(_MAX_INPUT_BYTES)
         return decode(data).split("\n")[0].rstrip("\r")
     password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True)
@@ -277,9 +291,11 @@ class _KafkaUsers:
 
 
 class _DevUsers:
-    """The users in the data directory of `strandline dev`.
+    """The users in the cluster store of `strandline dev`.
 
-    A user that a User object declares can be removed here, but the controller manages its password.
+    A user can exist there in two ways. An *entry* holds the credentials that `users add` or a Kafka client has set. A
+    *User object* declares a user in a manifest, and the controller generates its password. This class can remove both,
+    but cannot set the password of a User object.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -319,13 +335,15 @@ class _DevUsers:
                 await store.delete_if(USER, user.name, uid=user.uid)
             elif client_key(name) in entries:
                 warn(_REMOVAL_WARNING.format(name=name))
-            # A password from `users add` or a Kafka client must not outlive the User. An unreadable entry is removed too.
+            # Always delete the entry. If a User object was deleted, a password that was set earlier for the same name
+            # must not stay valid. And an entry that is damaged is missing from `entries`, but must be removable too.
             await _write_entry(store, name, None)
         if user is None and client_key(name) not in entries:
             raise _no_user(name, [entry.name for entry in entries.values()])
 
 
 async def _find_user_object(store: SqliteStore, username: str) -> User | None:
+    """Return the User object that declares this SASL user name, which can differ from the object's name."""
     objects, _ = await store.list(USER)
     for obj in objects:
         user = User.from_object(obj)
@@ -358,7 +376,10 @@ def _warn_about_deleting(user: User) -> None:
 
 
 class _FileUsers:
-    """The users in a file. The file is read at once, so that an invalid one fails before the prompt for a password."""
+    """The users in a YAML or JSON file.
+
+    The constructor reads the file, so that the command reports an invalid file before it prompts for a password.
+    """
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -415,6 +436,7 @@ def _write_file(file: Path, document: dict[str, Any]) -> None:
         text = json.dumps(ordered, indent=2, ensure_ascii=False) + "\n"
     else:
         text = yaml.safe_dump(ordered, sort_keys=False, allow_unicode=True, width=200)
+    # If `file` is a symbolic link, replace the file that it points to and keep the link.
     real_path = file.resolve()
     temporary = ""
     try:

@@ -1,11 +1,17 @@
-"""Resolves command names, including the spellings of kubectl, rpk, kcat and Kafka's scripts.
+"""Provides the click groups that let users type commands as they know them from kubectl, rpk, kcat and Kafka's scripts.
 
-`Commands` resolves each word separately. It ignores letter case and plurals, accepts the synonyms in `_SYNONYMS`, and
-accepts options such as `--create` or `-C` as command names. `Kinds` supports kubectl's word order: `delete topic x` runs
-`topics delete x`.
+A *spelling* is any word that selects a command. All of these run `strandline topics delete orders`:
 
-A borrowed spelling never changes other data or offsets than it does in its own tool. Where the tools differ, a command
-calls `is_spelled` to find out which one the user meant.
+    strandline Topic rm orders          another letter case, the singular, and a synonym
+    strandline topics --delete orders   an option as the command, as in Kafka's scripts
+    strandline delete topic orders      the verb first, as in kubectl
+    strandline delete topic/orders      kubectl's kind/name
+
+`Commands` is the basic group. It rewrites the arguments so that the command's name comes first, and resolves that name.
+`LazyCommands` adds a table of names, so that help need not import every command. `Kinds` handles the verb-first order.
+
+A spelling from another tool must never change other data or offsets than it would change in that tool. Where the tools
+give a command different meanings, the command calls `is_spelled` to find out which one the user meant.
 """
 
 from __future__ import annotations
@@ -17,7 +23,8 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-# Rows of synonyms. A word resolves to the first entry of its row that the group has.
+# Each row lists words with the same meaning. A word resolves to the first entry of its row that is a command of the
+# group. For example, `rm` means `delete` under `topics`, but `remove` under `users`.
 _SYNONYMS = (
     ("list", "get", "ls"),
     ("status", "info", "health"),
@@ -33,23 +40,23 @@ _SYNONYMS = (
     ("brokers", "nodes", "pods"),
 )
 # Aliases of `consume --follow`.
-_FOLLOW = ("tail", "logs", "subscribe")
-# `topics.strandline.io/orders`, as `kubectl get -o name` prints it.
-_KIND = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
+_FOLLOW_ALIASES = ("tail", "logs", "subscribe")
+# Matches a kind with an optional name: `topics`, `topic/orders`, or `topics.strandline.io/orders` as kubectl prints it.
+_KIND_AND_NAME = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
 # Keys in click's `Context.meta`: the words that named the command, and the whole original command line.
-_SPELLING = "strandline.spelling"
-_ARGUMENTS = "strandline.arguments"
+_SPELLING_KEY = "strandline.spelling"
+_ARGUMENTS_KEY = "strandline.arguments"
 
 
 def is_spelled(*words: str) -> bool:
     """Return whether the running command was named with all these words, such as `seek` or `--reset-offsets`."""
-    return set(words).issubset(click.get_current_context().meta.get(_SPELLING, ()))
+    return set(words).issubset(click.get_current_context().meta.get(_SPELLING_KEY, ()))
 
 
 def has_option(name: str) -> bool:
     """Return whether the command line has an option under this name, which may be one of several aliases."""
     return any(
-        word.partition("=")[0] == name for word in click.get_current_context().meta.get(_ARGUMENTS, ())
+        word.partition("=")[0] == name for word in click.get_current_context().meta.get(_ARGUMENTS_KEY, ())
     )
 
 
@@ -63,8 +70,9 @@ def _is_option(word: str) -> bool:
 
 
 def _record_spelling(ctx: click.Context, word: str) -> None:
+    """Remember a word that named a command, for `is_spelled`. Options keep their case, because -C is not -c."""
     spelling = word if _is_option(word) else word.lower()
-    ctx.meta.setdefault(_SPELLING, set()).add(spelling)
+    ctx.meta.setdefault(_SPELLING_KEY, set()).add(spelling)
 
 
 def files(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -73,9 +81,10 @@ def files(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[C
 
 
 class Commands(click.Group):
-    """A group of commands that runs `default` if no command is named.
+    """A group of commands that accepts alternative spellings of their names.
 
-    `elsewhere` lists top-level commands that this group also accepts.
+    `default` is the command that runs if the arguments name none, so that `strandline topics` lists topics. `elsewhere`
+    names top-level commands that this group also accepts, so that `strandline topics consume` runs `strandline consume`.
     """
 
     def __init__(self, *args: Any, default: str = "", elsewhere: Sequence[str] = (), **settings: Any) -> None:
@@ -88,7 +97,11 @@ class Commands(click.Group):
         return self.commands
 
     def resolve_name(self, word: str) -> str | None:
-        """Resolve a word to the name of a command."""
+        """Return the name of the command in this group that `word` means, or None.
+
+        The exact name is tried first. For a plain word, its lower-case, plural and singular forms come next. The
+        synonyms come last. An option such as `--create` is looked up only among the synonyms, without its dashes.
+        """
         known = self.names()
         if word in known:
             return word
@@ -122,8 +135,13 @@ class Commands(click.Group):
         return super().get_command(ctx, name)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Move the command's name to the front, because it may follow its options or be written as an option."""
-        ctx.meta.setdefault(_ARGUMENTS, tuple(args))
+        """Rewrite the arguments so that they begin with a command's name, as click expects, and parse them.
+
+        `help create` becomes `create --help`, and `-o json list` becomes `list -o json`. If no command is named, the
+        default command is inserted, except during shell completion (`ctx.resilient_parsing`).
+        """
+        # The outermost group runs first, so this keeps the whole command line for `has_option`.
+        ctx.meta.setdefault(_ARGUMENTS_KEY, tuple(args))
         if args and args[0] in ("help", "version") and args[0] not in self.names():
             args = [*args[1:], f"--{args[0]}"]
         if not args:
@@ -152,7 +170,11 @@ class Commands(click.Group):
                 candidates.append(index)
 
         def rank(index: int) -> tuple[bool, bool]:
-            """Prefer an option such as `--create`. A word that follows an option ranks lower, because it may be a value."""
+            """Return a sort key that is smallest for the most likely command.
+
+            An option such as `--create` comes first. Next is a plain word that does not follow an option. A word that
+            follows an option comes last, because it may be that option's value, as in `--topic list`.
+            """
             is_plain_word = not _is_option(args[index])
             follows_option = _is_option(args[index - 1])
             return is_plain_word, follows_option
@@ -176,7 +198,7 @@ class Commands(click.Group):
         """Resolve the first word. Raises UsageError with the closest match."""
         word, *rest = args
         _record_spelling(ctx, word)
-        if word.lower() in _FOLLOW and "consume" in (*self.names(), *self._elsewhere):
+        if word.lower() in _FOLLOW_ALIASES and "consume" in (*self.names(), *self._elsewhere):
             word, rest = "consume", [*rest, "--follow"]
         command = self.get_command(ctx, word)
         if command is None and not ctx.resilient_parsing:
@@ -204,7 +226,11 @@ class Commands(click.Group):
 
 
 class LazyCommands(Commands):
-    """A group whose names and help texts come from a table, so that listing the commands imports none of them."""
+    """A group that can list its commands without importing them, which keeps help and shell completion fast.
+
+    `table` maps each command's name to its line of help. A command with an empty line is accepted but not listed. A
+    subclass overrides `load` to provide the command when it is needed.
+    """
 
     def __init__(self, *args: Any, table: Mapping[str, str], **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -234,9 +260,11 @@ class LazyCommands(Commands):
 
 
 class Kinds(LazyCommands):
-    """A verb followed by a kind, as in kubectl: `get topics`, `delete topic x`, `describe topic/x`.
+    """A verb that is followed by a kind of object, as in kubectl: `get topics`, `delete topic x`, `describe topic/x`.
 
-    Each kind is a group of commands that includes the verb.
+    The group's name is the verb, and its table lists the kinds. It has no commands of its own. For `delete topic`, it
+    finds the top-level group `topics`, and runs that group's command `delete`. Here `default` is the kind that is
+    assumed if the user gives only a name.
     """
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
@@ -254,7 +282,8 @@ class Kinds(LazyCommands):
         if reordered is not None:
             return super().parse_args(ctx, reordered)
         if self._default and not ctx.resilient_parsing and not asks_for_help(ctx, args):
-            # Without a kind, one name belongs to the default kind, and no name means the cluster.
+            # The arguments name no kind. A single name is an object of the default kind, and no name means the cluster.
+            # With several names, the first one is more likely a misspelled kind.
             names = self._default_params(ctx, args)["words"]
             if len(names) > 1:
                 raise click.UsageError(self.unknown_message(names[0]), ctx)
@@ -268,7 +297,7 @@ class Kinds(LazyCommands):
         starts_with_option = bool(args) and _is_option(args[0])
         candidates = args if starts_with_option else args[:1]
         for index, word in enumerate(candidates):
-            match = _KIND.fullmatch(word)
+            match = _KIND_AND_NAME.fullmatch(word)
             if match is None:
                 continue
             kind, object_name = match.groups()
@@ -278,12 +307,15 @@ class Kinds(LazyCommands):
         return None
 
     def _is_kind(self, word: str, *, alone: bool) -> bool:
-        """Return whether a word is a kind. A single word may be a name instead, because a topic may be called `nodes`."""
+        """Return whether `word` names a kind of object. `alone` is True if the word is the only argument.
+
+        If the verb has a default kind, a single argument is ambiguous: `nodes` is a synonym of the kind `brokers`, but
+        may also be the name of a topic. Such an argument counts as a kind only if it contains the kind's own name.
+        """
         plural = self.resolve_name(word)
         if plural is None:
             return False
         if self._default and alone:
-            # Then only the kind's own name selects the kind, and a synonym does not.
             singular = plural[:-1]
             return singular in word.lower()
         return True
