@@ -1,7 +1,18 @@
-"""The bucket of a `strandline dev` data directory: which one it has recorded, and whether another may replace it.
+"""Decides which bucket `strandline dev` starts with, and prevents a start with the wrong one.
 
-`bucket.json` holds the location. A directory inside the data directory is recorded by its relative path, so the data
-directory can be moved or copied. Earlier versions recorded nothing; their bucket is recognized by the cluster's objects.
+Brokers move older records to the *bucket*, which is an object store or a directory, and then delete their own copies. A
+cluster that starts with another bucket cannot read those records. The data directory therefore records its bucket in the
+file `bucket.json`, and `choose_bucket` takes the first of these that exists:
+
+1. The *given* bucket, from --bucket.
+2. The *recorded* bucket, from `bucket.json`.
+3. The bucket in the Cluster's `spec.tiering`. This covers data directories of versions that recorded nothing.
+4. The default, which is a directory inside the data directory.
+
+The second or third of these is the *known* bucket. If the cluster has partitions and the choice differs from the known
+bucket, the new location is first checked for this cluster's data. --force-bucket skips that check.
+
+A bucket inside the data directory is recorded by its relative path, so that the data directory can be moved or copied.
 """
 
 from __future__ import annotations
@@ -87,9 +98,11 @@ def _relative_to(layout: DataDir, directory: Path) -> Path:
 def choose_bucket(
     layout: DataDir, given: BucketLocation | None, stored: Stored, *, force: bool, access: Mapping[str, Any]
 ) -> BucketLocation:
-    """Return the bucket to start with, and record it. Raises LayoutError if it is not the cluster's bucket.
+    """Return the bucket to start with. Raises LayoutError if it is not the cluster's bucket, unless `force` is set.
 
-    `given` is the bucket on the command line, and `access` are further arguments of `open_bucket`.
+    `given` is the bucket on the command line, and `access` has further arguments of `open_bucket`, such as the region. A
+    new choice is recorded in the data directory. If the cluster already has partitions, a new choice also lets restored
+    partitions that are still empty recover again (see `repair`).
     """
     recorded = recorded_bucket(layout)
     default = BucketLocation.of(str(layout.bucket_dir))
@@ -97,17 +110,20 @@ def choose_bucket(
     if known is not None and known.endpoint_url and given == BucketLocation(known.bucket):
         given = known  # The endpoint need not be repeated.
     chosen = given or known or default
+    # The id is empty until the cluster has partitions. Before that it has nothing to lose, so any bucket will do.
     must_verify = bool(stored.cluster_id) and not force
     if must_verify:
         if chosen != known:
             _check_move(layout, recorded, chosen, stored.cluster_id, access)
         elif chosen != default and chosen.directory is not None and not os.path.lexists(chosen.directory):
+            # The directory may be on a disk that is not mounted. Starting now would use a new, empty bucket.
             raise LayoutError(
                 f"the bucket of {layout.path} is {chosen}, which does not exist. Mount it, or name its new location with "
                 f"--bucket; {_FORCE_HINT}"
             )
-    # Without a record, the default directory is used but not recorded. Its objects do not prove that it is the right
-    # bucket, because an earlier version also wrote there when --bucket was forgotten.
+    # If no bucket is given or known, the default directory is used but not recorded. Finding the cluster's objects there
+    # does not prove that it is the right bucket, because versions that recorded nothing also wrote there whenever the
+    # user forgot --bucket.
     if must_verify and given is None and known is None:
         click.echo(
             f"{layout.path} has no record of its bucket, so {chosen} is used; start once with --bucket to confirm that "
@@ -125,7 +141,10 @@ def choose_bucket(
 
 
 def _bucket_in_spec(tiering: Mapping[str, str]) -> BucketLocation | None:
-    """Return the bucket that the Cluster names. For a directory the Cluster has only a placeholder."""
+    """Return the bucket that the Cluster's `spec.tiering` names, or None if it names none.
+
+    If the bucket is a directory, the spec has the placeholder "directory" instead of a path, so the result is None too.
+    """
     if tiering.get("bucket", "directory") == "directory":
         return None
     return BucketLocation.of(url_of(tiering), tiering.get("endpointUrl"))

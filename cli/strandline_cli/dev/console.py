@@ -1,7 +1,13 @@
-"""Starts `strandline console` for `strandline dev` when the first browser connects.
+"""Starts the web console of `strandline dev` when the first browser connects.
 
-Until then the supervisor holds only a listening socket. The console is a separate process, so that record searches cannot
-delay the controller. The token reaches it through a pipe, because other users can see a process's arguments.
+The *supervisor* is the `strandline dev` process, which runs the controller and watches the brokers. It opens the
+console's listening socket at its start, so it can print the URL at once, but it never accepts a connection. When a
+connection is waiting, it starts `strandline console` and passes the socket to that process. A console that is never
+opened thus costs only a socket, and record searches run in a process where they cannot delay the controller.
+
+The *token* is the secret in the URL that gives access to the console. The supervisor creates it, so the URL stays valid
+if the console restarts. The token reaches the console through standard input, because other users of the machine can see
+a process's arguments.
 """
 
 from __future__ import annotations
@@ -19,11 +25,14 @@ if TYPE_CHECKING:
     from strandline_cli.store.layout import DataDir
 
 PORT_OFFSET: Final = 2000
+"""The console prefers the Kafka port plus this number, and takes any free port if that one is in use."""
 _RESTART_PAUSE_S: Final = 2.0
+"""The pause after the console exits. Without it, a console that fails at its start would be restarted in a tight
+loop."""
 
 
 class DevConsole:
-    """The console of one supervisor."""
+    """Owns the console's socket, token and process. Call `listen` first, and then `run` as a task."""
 
     def __init__(self, layout: DataDir, kafka_port: int) -> None:
         self._layout = layout
@@ -70,6 +79,11 @@ class DevConsole:
             self._layout.console_file.unlink()
 
     async def _run_process(self, socket_fd: int) -> None:
+        """Run one console process until it exits. If this task is cancelled, kill the process.
+
+        Its standard input stays open after the token is written. The console exits when that pipe closes, so it cannot
+        outlive a supervisor that was killed.
+        """
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "strandline_cli", "console"),
             *("--data-dir", str(self._layout.path), "--socket-fd", str(socket_fd)),
@@ -90,6 +104,7 @@ class DevConsole:
 
 
 async def _wait_for_connection(listener: socket.socket) -> None:
+    """Wait until a client connects, without accepting the connection, so that the console process can accept it."""
     loop = asyncio.get_running_loop()
     waiting = asyncio.Event()
     loop.add_reader(listener, waiting.set)

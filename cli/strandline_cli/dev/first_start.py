@@ -1,4 +1,16 @@
-"""Reads the Cluster manifest at the start of `strandline dev`, for decisions that a later poll cannot undo."""
+"""Stops `strandline dev` from starting if an invalid Cluster manifest would make the start harmful.
+
+`strandline dev --manifests DIR` normally reports an invalid manifest and continues without it, because it applies the
+corrected file as soon as the user saves it. For two fields of the Cluster's spec, called *vital* here, that would be too
+late:
+
+- Without `authorization`, every client could do everything until the manifest is corrected.
+- Without `bootstrap`, which requests a restore from the bucket, the cluster would start empty. It would then ignore the
+  corrected manifest, and would add itself to the bucket as a second candidate for the next restore.
+
+An invalid file may not even be YAML, so this module searches its text for the keys of these fields. It also reads the
+number of brokers from the manifest, which the command needs before it starts any.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +39,14 @@ _VITAL_FIELDS = {
 
 
 def declared_brokers(manifests: Path) -> int | None:
-    """Return `spec.replicas` of the first Cluster manifest, or None if it is not given.
+    """Return `spec.replicas` of the first Cluster manifest in `manifests`, or None if it is not given.
 
-    Raises LayoutError if an invalid manifest may request authorization or a restore. Without the restore, the cluster would
-    start empty, ignore the corrected manifest, and add itself to the bucket as a second candidate for the next restore.
+    This also checks the vital fields. It raises LayoutError if the valid Cluster manifest lacks one, or there is no such
+    manifest, and an invalid file seems to set that field.
     """
     content = load_path(manifests)
     cluster = next((document for document in content.documents if document.key.kind == CLUSTER), None)
+    # `cluster.given` has the fields that the manifest sets itself, as opposed to those filled in with defaults.
     for field in _VITAL_FIELDS:
         if cluster is None or field not in cluster.given:
             _reject_invalid_request(manifests, content, field)
@@ -43,7 +56,12 @@ def declared_brokers(manifests: Path) -> int | None:
 
 
 def require_no_authorization(manifests: Path, content: FolderContent) -> None:
-    """Raise LayoutError if the manifests request authorization. Call this if applying them has not enabled it."""
+    """Raise LayoutError if the manifests request authorization.
+
+    The caller has applied the manifests and found that authorization is off. That is safe only if no manifest asked for
+    it. A request can have been lost because its file is invalid, or because a valid Cluster manifest was rejected or
+    replaced.
+    """
     _reject_invalid_request(manifests, content, "authorization")
     for document in content.documents:
         if document.key.kind == CLUSTER and "authorization" in document.given:
@@ -58,12 +76,12 @@ def _reject_invalid_request(manifests: Path, content: FolderContent, field: str)
     Such a file may not even be YAML, so its text is searched for the field's keys.
     """
     pattern = re.compile(rb"(%b)[\"']?\s*:" % _VITAL_FIELDS[field].key_pattern, re.IGNORECASE)
-    # A User has `authorization` too, but its rejection grants nothing.
+    # Ignore invalid Users and Topics. A User has a field `authorization` too, but ignoring a User grants no permission.
     problems = [
         problem for problem in content.problems if not problem.object_name.startswith(("User ", "Topic "))
     ]
     invalid_files = {problem.file for problem in problems}
-    requesting_files = {file for file in invalid_files if _mentions(manifests / file, pattern)}
+    requesting_files = {file for file in invalid_files if _file_matches(manifests / file, pattern)}
     if requesting_files:
         causes = [str(problem) for problem in problems if problem.file in requesting_files]
         raise _not_started("\n".join(causes), field)
@@ -77,11 +95,11 @@ def _not_started(cause: str, field: str) -> LayoutError:
     )
 
 
-def _mentions(path: Path, pattern: re.Pattern[bytes]) -> bool:
+def _file_matches(path: Path, pattern: re.Pattern[bytes]) -> bool:
     try:
         with path.open("rb") as file:
             raw = file.read(MAX_FILE_BYTES)
     except OSError:
         return False  # The first poll of the directory reports the error.
-    # Removing NUL bytes also finds the keys in UTF-16.
+    # In a UTF-16 file, each ASCII letter comes with a zero byte. Without those bytes, the pattern matches there too.
     return pattern.search(raw.replace(b"\0", b"")) is not None

@@ -1,13 +1,18 @@
-"""Keeps the store in sync with a directory of manifests.
+"""Applies a directory of manifests to the cluster store, and keeps applying it as the files change.
 
-`FolderSync` implements `strandline dev --manifests`, which is GitOps without Kubernetes. It polls the directory every
-second (less often if the directory is large) and rereads only changed files. An invalid or rejected manifest is
-reported once and changes nothing.
+This implements `strandline dev --manifests`, which does for a local cluster what Argo CD or Flux do on Kubernetes.
+`FolderSync` polls the directory every second, or less often if the directory is large. A poll has these steps:
 
-Like Argo CD and Flux, it prunes: an object that this process has applied is deleted after it is missing in two
-consecutive polls. The object's deletionPolicy decides what happens to the records. Nothing is pruned if the directory
-is missing, if any file is unreadable or invalid, or if the object's file exists but is empty. Files that were removed
-while the process was not running are only reported.
+1. Compute the directory's *signature*, which is the time, size and inode of each file. Stop if it has not changed.
+2. Parse the files that changed. Each manifest becomes a `Document`, whose *key* is its kind, namespace and name.
+3. Apply the new and changed manifests. An invalid or rejected manifest is reported once and changes nothing. An edit
+   that would delete records can be *held back* until the user confirms it (see `loss_guard`).
+4. *Prune*: delete each object that this process has applied, and whose manifest was missing in two consecutive polls. A
+   Topic's deletionPolicy decides what happens to its records.
+
+Pruning can delete data, so it needs certainty that the user removed the manifest. Nothing is pruned while the directory
+is missing or any file is unreadable or invalid, and an object is kept while its file exists but is empty. Files that
+were removed while this process was not running are only reported.
 """
 
 from __future__ import annotations
@@ -51,8 +56,10 @@ from strandline_cluster.validation.schema import ManifestError
 _REPLICAS = "replicas"
 
 POLL_INTERVAL_S = 1.0
-# The pause between polls is at least this multiple of the time that a poll takes.
+# The pause between polls is at least this multiple of the time that the signature took to compute, so that watching a
+# large directory uses only about 5% of a CPU.
 POLL_PAUSE_FACTOR = 20
+# A file can be absent for a moment while it is being replaced, so one poll that misses it is not enough.
 POLLS_BEFORE_PRUNING = 2
 
 
@@ -93,9 +100,11 @@ class FolderSync:
         self._keep_replicas = keep_replicas
         self._config = dict(config or {})
         self._loss_guard = loss_guard
-        # The manifests that were held back. `strandline apply` may have stored them since, so a revert must be applied too.
+        # The manifests that the loss guard held back. The user may have confirmed such an edit with `strandline apply`,
+        # so the store may differ from `_applied`. These manifests are therefore applied even if they equal the last
+        # applied version, as they do when the user reverts the edit.
         self._held_back: set[ManifestKey] = set()
-        # The directory at the last complete poll. It is None before the first poll, and after a StoreError.
+        # The directory's signature at the last complete poll. It is None before the first poll and after a StoreError.
         self._signature: Signature | None = None
         self._file_cache: FileCache = {}
         self._poll_duration_s = 0.0
@@ -121,13 +130,19 @@ class FolderSync:
                 self._signature = None  # Forces a full sync on the next poll.
 
     async def sync(self) -> list[str]:
-        """Poll once. Returns the names of the directory's Topics that exist in the Cluster's namespace."""
+        """Poll once, and return the names of the directory's Topics that are up to date in the Cluster's namespace.
+
+        The result is empty if the poll had nothing to do, because the directory is missing or unchanged. Raises
+        StoreError.
+        """
         started_s = time.monotonic()
         signature = await asyncio.to_thread(_signature_of, self._path)
         self._poll_duration_s = time.monotonic() - started_s
         if signature is None:
             self._report_once(f"{self._path} is missing; nothing is changed until it exists again")
             return []
+        # A manifest that was missing in the last poll needs another poll before it is pruned, even if no file has
+        # changed.
         if signature == self._signature and not self._missing_polls:
             return []
         # Parsing thousands of files would block the controller, which shares this event loop.
@@ -165,7 +180,7 @@ class FolderSync:
 
     async def _apply(self, content: FolderContent) -> list[str]:
         """Apply the new and changed manifests. Return the up-to-date Topics in the Cluster's namespace."""
-        pending = {document.key: document for document in content.documents if self._is_due(document)}
+        pending = {document.key: document for document in content.documents if self._needs_applying(document)}
         self._held_back &= pending.keys()
         documents = [self._with_overrides(document) for document in pending.values()]
         async for document, change in self._write(documents, content):
@@ -179,7 +194,7 @@ class FolderSync:
         self._applied |= up_to_date
         return [key.name for key in up_to_date if key.kind == TOPIC and not self._namespaces[key]]
 
-    def _is_due(self, document: Document) -> bool:
+    def _needs_applying(self, document: Document) -> bool:
         before = self._applied.get(document.key)
         return before is None or before.object != document.object or document.key in self._held_back
 
@@ -192,6 +207,8 @@ class FolderSync:
         planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await plan_each(planner, documents)
         planned = await self._without_losses(planner, planned)
+        # Topics can depend on the Cluster's defaults and tenants. If the Cluster's manifest was not accepted, or may be
+        # among the invalid files, such Topics must wait, because they would be applied against the old Cluster.
         accepted = {document.key for document, _ in planned}
         is_cluster_rejected = any(
             document.key.kind == CLUSTER and document.key not in accepted for document in documents
@@ -246,7 +263,11 @@ class FolderSync:
         return independent
 
     def _with_overrides(self, document: Document) -> Document:
-        """Return the document with its source annotation and the command line's overrides."""
+        """Return the document as it is to be applied, with an annotation that names its file.
+
+        A Cluster also gets the topic defaults from the command line. Its `replicas` is applied only if the user has
+        edited that field, so that an unrelated edit does not undo a change of size that a command has made.
+        """
         marked = _with_source(document)
         if document.key.kind != CLUSTER:
             return marked
@@ -256,10 +277,11 @@ class FolderSync:
             marked = replace(marked, object={**marked.object, "spec": {**spec, "config": config}})
         if self._replicas_changed(self._applied.get(document.key), document):
             return marked
-        # The cluster keeps its size, which a command may have changed.
+        # A field that is not in `given` counts as omitted from the manifest, so the cluster keeps its size.
         return replace(marked, given=marked.given - {_REPLICAS})
 
     def _replicas_changed(self, before: Document | None, document: Document) -> bool:
+        """Return whether to apply a Cluster's `replicas`. `before` is the last applied manifest, or None at first."""
         if before is None:
             return not self._keep_replicas
         was_given = _REPLICAS in before.given
@@ -271,7 +293,8 @@ class FolderSync:
         """Count one more poll for each applied object whose manifest is certainly gone, and reset the other counts."""
         declared = {document.key for document in content.documents}
         self._forget_former_keys(declared)
-        # A rejected edit of a namespace changes the manifest's key, but must not delete its object.
+        # If the user edits a manifest's namespace, its key changes. If that edit is rejected, the old key is missing and
+        # the new one was never applied. Treat the old key as still declared, so that a rejected edit deletes nothing.
         rejected = {(key.kind, key.name) for key in declared - self._applied.keys()}
         declared.update(key for key in self._applied if (key.kind, key.name) in rejected)
         missing_polls: dict[ManifestKey, int] = {}
@@ -335,7 +358,8 @@ def _depends_on_cluster(document: Document, change: ObjectChange) -> bool:
     if change.old is None:
         # The Topic would be created in the Cluster's namespace, but the Cluster may make its own namespace a tenant.
         return bool(document.key.namespace) and not change.namespace
-    # The Cluster may have the default for a setting that the Topic gives up.
+    # The Topic exists. If the edit removes a setting, the user may have moved it to the Cluster's defaults. Without
+    # those defaults another value would apply, so the edit waits if it also has warnings.
     old_settings = Topic.from_object(change.old).config.keys()
     new_settings = Topic.from_object(change.new).config.keys()
     removed_settings = old_settings - new_settings
@@ -358,7 +382,12 @@ def _topic_names(content: FolderContent) -> set[str]:
 
 
 async def _delete(store: SqliteStore, kind: str, name: str, *, still_declared: Container[str]) -> bool:
-    """Delete an object. If its topic is in `still_declared`, the Topic was only renamed and the records are kept."""
+    """Delete an object, and return False if another writer has deleted or replaced it first.
+
+    `still_declared` has the Kafka names of the topics that the directory declares now. If a Topic's Kafka name is among
+    them, the user has only renamed the object. Its deletionPolicy is then set to Retain first, so that the records are
+    kept.
+    """
     try:
         obj = await store.get(kind, name)
         uid = obj["metadata"]["uid"]

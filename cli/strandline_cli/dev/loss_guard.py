@@ -1,7 +1,14 @@
 """Holds back the edits in the directory of `strandline dev --manifests` that would delete existing records.
 
-An editor saves a half-typed value as readily as a finished one, and `dev` cannot prompt while it runs. The user confirms
-such an edit with `strandline apply`, which prompts. The guard is used only on a terminal, so scripts are not affected.
+`FolderSync` applies a manifest as soon as it is saved, and an editor can save a half-typed value. A retention of `6` on
+the way to `604800000` would delete a topic's records. `strandline dev` cannot prompt while it runs, so the guard *holds
+back* such an edit: the edit is not applied, and the user is told to confirm it with `strandline apply`, which prompts.
+
+The check has two steps. A *hazard* is a change of settings that can delete records, such as a shorter retention. It
+follows from the manifests alone. The brokers are then asked for the *loss*, the records that the hazard would delete
+now. An edit passes if it would delete none.
+
+The guard is used only on a terminal, so scripts are not affected.
 """
 
 from __future__ import annotations
@@ -38,9 +45,13 @@ class LossGuard:
         self._manifests = manifests
 
     async def check(self, planner: ApplyPlanner, planned: Sequence[Planned]) -> HeldBack:
-        """Return the changes that delete records, or may do so because the brokers cannot count the records now."""
-        # The changes are judged together, because a new default may replace a setting that a Topic gives up.
-        hazards = _deletions(planner, [change for _, change in planned])
+        """Return the manifests among `planned` that must be held back, with the lines to print about them.
+
+        A manifest is held back if it would delete records, and also if the brokers cannot count the records now.
+        """
+        # Judge the changes together. If a Topic drops its retention while the Cluster gains the same value as a default,
+        # the Topic's edit looks dangerous alone, but the two together change nothing.
+        hazards = _deletion_hazards(planner, [change for _, change in planned])
         if not hazards:
             return HeldBack()
         losses = await asyncio.to_thread(count_losses, Target(None, self._data_dir, {}), hazards)
@@ -48,7 +59,7 @@ class LossGuard:
         lines = [f"warning: {describe_loss(loss)}" for loss in losses]
         keys = set()
         for document, change in planned:
-            if _contributes(planner, change, losses):
+            if _endangers_any(planner, change, losses):
                 keys.add(document.key)
                 lines.append(
                     f"{label_of(document)} is held back; correct {document.file}, or confirm it with: {self._command}"
@@ -64,12 +75,13 @@ class LossGuard:
         return shlex.join(words)
 
 
-def _deletions(planner: ApplyPlanner, changes: Sequence[ObjectChange]) -> list[Hazard]:
+def _deletion_hazards(planner: ApplyPlanner, changes: Sequence[ObjectChange]) -> list[Hazard]:
+    """Return the ways in which these changes, applied together, could delete records."""
     edits = [change for change in changes if change.outcome is not Applied.UNCHANGED]
     return [hazard for effect in planner.topic_changes(edits) for hazard in deletions_of(effect)]
 
 
-def _contributes(planner: ApplyPlanner, change: ObjectChange, losses: Sequence[Loss]) -> bool:
+def _endangers_any(planner: ApplyPlanner, change: ObjectChange, losses: Sequence[Loss]) -> bool:
     """Return whether a change endangers one of the topics that would lose records."""
     topics_at_risk = {loss.hazard.topic for loss in losses}
-    return any(hazard.topic in topics_at_risk for hazard in _deletions(planner, [change]))
+    return any(hazard.topic in topics_at_risk for hazard in _deletion_hazards(planner, [change]))

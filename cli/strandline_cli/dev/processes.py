@@ -1,8 +1,20 @@
 """Configures, starts and supervises the broker processes of `strandline dev`.
 
-Processes are started without asyncio, before the slow imports, and `Supervisor` monitors them afterwards. Restarts use
-a kubelet's backoff with shorter delays: the first is immediate, and then the delay doubles from 0.5 s to 10 s. The
-backoff resets after a process has run for 10 s.
+`strandline dev` runs a cluster on one machine, with each broker as a child process. The parent is called the
+*supervisor*, and does for these processes what a kubelet does for pods. It uses this module in these steps:
+
+1. `stop_orphans` stops *orphans*, the brokers that a killed supervisor has left running.
+2. `read_stored` reads from the cluster store how many brokers to start.
+3. `make_processes` turns the command's options (`DevOptions`) into a `BrokerProcess` for each broker.
+4. `BrokerProcess.start` starts each one. It needs no asyncio, so the brokers can start before the supervisor's own slow
+   imports. For the same reason, this module imports slow packages only inside functions.
+5. `Supervisor` watches the processes from the event loop, and restarts those that exit.
+
+The first restart is immediate. If the process keeps exiting, the delay doubles from 0.5 s up to 10 s. It is reset once a
+process has run for 10 s.
+
+An *assignment* is a `key=value` text, as given with --config. It is either a broker setting, which goes on each broker's
+command line, or a setting for the whole cluster such as a topic default, which goes into the Cluster's `spec.config`.
 """
 
 from __future__ import annotations
@@ -39,6 +51,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DEFAULT_BROKERS = 3
+# The descriptor under which a broker inherits its end of the pipe `BrokerProcess.exit_fd`. It is the first after stderr.
 _EXIT_PIPE_FD = 3
 _ORPHAN_POLL_S = 0.05
 # Broker defaults for a single machine. A group's first rebalance is not delayed, as in Kafka's sample configuration.
@@ -47,7 +60,8 @@ DEV_DEFAULTS = {
     "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
     "STRANDLINE_INTER_BROKER_ENCRYPTION": "false",
 }
-# The disk is shared with other programs and usually with the bucket, so uploads cannot relieve it.
+# A broker normally slows and then rejects producers when its disk fills up, so that uploads to the bucket can free
+# space. Here the disk is shared with other programs and usually with the bucket, so uploads would not help.
 NO_DISK_PRESSURE = ("tiering_disk_throttle_percent=100", "tiering_disk_refuse_percent=100")
 # Settings that `--config` must not override, with the option that controls each.
 RESERVED_SETTINGS = {
@@ -80,23 +94,26 @@ ORPHAN_STOP_TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class DevOptions:
-    """The options of `strandline dev`.
-
-    `brokers` is None if the cluster keeps its size. `ports` has the (Kafka port, HTTP port) of each initial broker.
-    `port` and `kafka_port` are the base ports from which brokers that are added later derive theirs.
-    """
+    """The options of `strandline dev`, after they were checked and the ports were chosen."""
 
     brokers: int | None
+    """The requested number of brokers, or None if the cluster keeps its size."""
     host: str
+    """The address that the brokers listen on."""
     advertise: str
+    """The host name that the brokers tell clients to connect to."""
     data_dir: DataDir
     manifests: Path | None
     flush: str
     listeners: tuple[str, ...]
+    """The further listeners from --listener. Each broker adds its id to their ports."""
     assignments: tuple[str, ...]
+    """The `key=value` texts from --config."""
     plain: bool
     ports: list[tuple[int, int]]
+    """The Kafka port and the HTTP port of each initial broker, indexed by broker id."""
     racks: tuple[str, ...] = ()
+    """The rack names, which are assigned to the brokers in turn."""
     bucket: str = ""
     """The brokers' `tiering_bucket` setting: a URL or `dir:PATH`."""
     endpoint_url: str | None = None
@@ -104,7 +121,9 @@ class DevOptions:
     kafka_host: str | None = None
     """Host of the PLAINTEXT listener, if it differs from `host`."""
     port: int = 0
+    """The base port, from which a broker that is added later derives its ports."""
     kafka_port: int | None = None
+    """The base port of the PLAINTEXT listener, or None if that is `port`."""
     reserved_ports: dict[int, contextlib.ExitStack] = field(default_factory=dict)
     """The sockets that keep each broker's ports bound: see `choose_ports`."""
 
@@ -247,15 +266,20 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
 
 
 class Stored(NamedTuple):
-    """The stored state of a cluster, read before any broker starts."""
+    """What the supervisor must know about an existing cluster before it starts any broker.
+
+    An *incarnation* identifies one run of a broker process. A broker writes it to its Lease, the object in the store
+    with which it shows that it is alive.
+    """
 
     cluster: str
     """The Cluster's name."""
     brokers: int
     """The number of brokers to start."""
     incarnations: dict[int, str]
-    """The incarnation in each broker's Lease, which is known to have exited. The Leases must be read before the first
-    broker starts, because a running incarnation that was listed here could never become a leader."""
+    """The incarnation in each broker's Lease, by broker id. No broker runs yet, so all of these have exited. The Leases
+    must be read before the first broker starts, because a running incarnation that was listed here would be treated as
+    dead and could never become a leader."""
     cluster_id: str = ""
     """Empty until the cluster has partitions."""
     tiering: Mapping[str, str] = MappingProxyType({})
@@ -263,6 +287,7 @@ class Stored(NamedTuple):
     scale_down_problem: str = ""
     """Why the requested number of brokers is too low, if it is. The cluster then keeps its size."""
     scale_down_warning: str = ""
+    """A warning about a lower number of brokers that is allowed, or an empty string."""
     suspended: bool = False
     """Whether the cluster is suspended. No broker starts then."""
 
@@ -342,7 +367,10 @@ def _bracketed(host: str) -> str:
 
 
 class Restarts:
-    """Computes the restart backoff of one process."""
+    """Computes the delay before each restart of one process.
+
+    `failures` counts the exits since the process last ran for `STABLE_AFTER_S`, including the exit that ended that run.
+    """
 
     __slots__ = ("failures",)
 
@@ -359,7 +387,11 @@ class Restarts:
 
 
 class BrokerProcess:
-    """A broker's command line and its current process, if any."""
+    """One broker: its command line, and the process that runs it now, if any.
+
+    The same object is used for each restart. `start` sets `pid` and `exit_fd`. When `exit_fd` becomes readable, the
+    process has exited, and the caller must call `reap` before it starts the next one.
+    """
 
     def __init__(
         self,
@@ -378,7 +410,8 @@ class BrokerProcess:
         self.restarts = Restarts()
         self.pid: int | None = None
         self.exit_fd = -1
-        """A pipe that becomes readable when the process exits, because only the process holds its other end."""
+        """The read end of a pipe whose write end only the broker holds, or -1 without a process. The kernel closes the
+        write end when the broker exits, so the event loop can wait for the exit by watching this descriptor."""
         self.started_at = 0.0
         # True once the broker is being removed. It is then not restarted.
         self.ending = False
@@ -409,7 +442,8 @@ class BrokerProcess:
         """Send a signal to the process, if it still runs."""
         if self.pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, number)  # the id cannot be reused before `reap`
+                # The pid cannot belong to another process, because the kernel keeps it reserved until `reap`.
+                os.kill(self.pid, number)
 
     def reap(self) -> int:
         """Reap the exited process and return its exit code, or the negated number of the signal that killed it."""
@@ -442,11 +476,13 @@ class Supervisor:
         self._stopping = False
         self._restart_timers: dict[int, asyncio.TimerHandle] = {}
         self._all_exited = loop.create_future()
+        """Completes when `begin_stop` has been called and no process is left. `stop` waits for it."""
         for process in self.processes:
             if process.pid is not None:
                 loop.add_reader(process.exit_fd, self._handle_exit, process)
 
     def _handle_exit(self, process: BrokerProcess) -> None:
+        """Reap and report a process that has exited. Then remove it, schedule its restart, or leave it stopped."""
         self._loop.remove_reader(process.exit_fd)
         ran_s = time.monotonic() - process.started_at
         code = process.reap()
@@ -482,6 +518,7 @@ class Supervisor:
         self._on_gone(process)
 
     def _restart(self, process: BrokerProcess) -> None:
+        """Start a process and watch for its exit. If it cannot be started, schedule another attempt."""
         self._restart_timers.pop(process.broker_id, None)
         if self._stopping:
             return
@@ -560,6 +597,10 @@ def _is_broker_of(pid: int, directory: Path) -> bool:
 
 
 def _stop_orphan(pid: int, directory: Path) -> None:
+    """Send SIGTERM, and then SIGKILL if the broker does not exit in time.
+
+    An orphan is not a child of this process, so its exit can only be detected by polling.
+    """
     for number in (signal.SIGTERM, signal.SIGKILL):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -571,7 +612,11 @@ def _stop_orphan(pid: int, directory: Path) -> None:
 
 
 def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int, held_fd: int) -> int:
-    """Start a process in a session of its own, or at least in a process group; return its id. Raises OSError."""
+    """Start a process and return its pid. Raises OSError.
+
+    The process gets a session of its own, or at least a process group, so that Ctrl-C in the terminal does not reach it.
+    Its output goes to `log_fd`. It inherits `held_fd`, the write end of the pipe that signals its exit.
+    """
     spawn = partial(
         os.posix_spawn,
         command[0],

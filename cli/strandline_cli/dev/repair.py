@@ -1,8 +1,13 @@
-"""Repairs a restored data directory that was started with the wrong bucket, which earlier versions allowed.
+"""Repairs a restored data directory that was once started with the wrong bucket.
 
-The leaders found nothing in that bucket and reported that the partitions had recovered. With the right bucket, their empty
-logs then contradict the manifests. A partition whose replicas are all empty has nothing to lose, so it returns to the state
-in which the restore left it. A partition that received records meanwhile stays as it is, and reports TieringStuck.
+A restore creates each partition in the state *recovering*, in which the partition's leader looks in the bucket to find
+where its log continues. Versions of `strandline dev` that did not check the bucket could start with the wrong one. The
+leaders then found nothing, began empty logs at offset 0, and reported that they had recovered. Once the right bucket is
+used, these empty logs contradict the records in the bucket.
+
+`choose_bucket` therefore calls `recover_empty_partitions` when the bucket changes. If all replicas of a restored
+partition are empty, nothing can be lost, so the partition is set to recovering again. A partition that has received
+records meanwhile is left as it is, and reports the condition TieringStuck.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ def recover_empty_partitions(layout: DataDir) -> None:
             objects, _ = await store.list(PARTITION_SET)
             for obj in objects:
                 if ANNOTATION_RESTORED_FROM in (obj["metadata"].get("annotations") or {}):
-                    await _recover(store, layout, PartitionSet.from_object(obj))
+                    await _reset_empty_partitions(store, layout, PartitionSet.from_object(obj))
         finally:
             await store.close()
 
@@ -42,7 +47,8 @@ def recover_empty_partitions(layout: DataDir) -> None:
         raise LayoutError(f"the restored partitions in {layout.path} cannot be checked: {error}") from error
 
 
-async def _recover(store: SqliteStore, layout: DataDir, partition_set: PartitionSet) -> None:
+async def _reset_empty_partitions(store: SqliteStore, layout: DataDir, partition_set: PartitionSet) -> None:
+    """Set the empty partitions of one PartitionSet to recovering, unless they are so already or are being moved."""
     changes = {}
     for number, state in enumerate(partition_set.partitions, partition_set.first_partition):
         if state.recovering or is_reassigning(state):
@@ -57,6 +63,7 @@ async def _recover(store: SqliteStore, layout: DataDir, partition_set: Partition
 
 
 def _as_restored(state: PartitionState) -> PartitionState:
+    """Return the state that a restore leaves: the same replicas, no leader and no ISR. Both epochs are increased."""
     return PartitionState(
         replicas=state.replicas,
         isr=(),
@@ -67,14 +74,18 @@ def _as_restored(state: PartitionState) -> PartitionState:
 
 
 def _is_empty(layout: DataDir, topic: str, partition: int, state: PartitionState) -> bool:
-    """Return whether all replicas' volumes exist and all logs of the partition are empty and start at offset 0."""
+    """Return whether it is certain that no broker has, or ever had, a record of the partition.
+
+    A replica whose data directory is missing may have had records. So did a log that starts after offset 0, even if it
+    is empty now. The result is False in both cases.
+    """
     volumes = {broker_id: layout.broker_dir(broker_id) / "data" for broker_id in layout.broker_ids()}
     if not all(broker_id in volumes and volumes[broker_id].is_dir() for broker_id in state.replicas):
         return False
     for volume in volumes.values():
         log = volume / log_directory(topic, partition)
         for segment in log.glob("*.log"):
-            base_offset = int(segment.stem)
+            base_offset = int(segment.stem)  # A segment's file is named after its first offset.
             if base_offset != 0 or segment.stat().st_size > 0:
                 return False
     return True

@@ -1,4 +1,10 @@
-"""Runs the restore of `spec.bootstrap` inside `strandline dev`, where Kubernetes would start the restore pod."""
+"""Restores a cluster from a bucket inside the `strandline dev` process.
+
+A Cluster manifest with `spec.bootstrap` asks for a new cluster with the topics and records that another cluster left in
+a bucket. That bucket is the *source*, and may or may not be the new cluster's own bucket. On Kubernetes, the operator
+starts a pod that runs `run_restore`. `strandline dev` has no pods, so this module calls the same function directly. It
+supplies a `Platform` with the local cluster store, and with access to the buckets as the brokers' settings describe it.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +25,11 @@ from strandline_tiered.stores.open_store import open_bucket
 
 
 async def restore(options: DevOptions, store: ClusterStore) -> None:
-    """Return when the cluster no longer waits for a restore. The brokers wait for the same. Raises LayoutError."""
+    """Run the restore, and return when the cluster no longer waits for one. The brokers wait for that too.
+
+    Raises LayoutError if the encryption settings are invalid, or if the data directory still has a broker's data. That
+    data may be newer than the bucket, so a restore must not replace it.
+    """
     access = bucket_access(options.assignments)
     volume = options.data_dir.any_broker_volume()
     if volume is not None:
@@ -28,6 +38,8 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
         )
 
     def open_remote_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
+        # If the cluster's bucket is a directory, its spec has only a placeholder as the bucket's name. A source with
+        # that name cannot be opened as a remote bucket.
         if options.bucket.startswith(DIRECTORY_SCHEME) and source["bucket"] == options.tiering["bucket"]:
             raise StalledError(
                 "InvalidSource", "this cluster's bucket is a directory, so set spec.bootstrap.source.bucket"

@@ -1,9 +1,15 @@
-"""Finds the settings of a deleted Cluster, so that `strandline dev` creates it again without opening access.
+"""Recovers the settings of a deleted Cluster object, so that `strandline dev` can create it again safely.
 
-source                                   authorization
-the copy that `strandline delete` kept   as it was
-the newest copy of a broker              as in the copy, which may be outdated; on if ACLs exist
-none                                     on if there is any sign of authorization or authentication
+The Cluster object can be missing from a data directory that still has topics and records. `strandline dev` then creates
+a new one. With default settings it would have no authorization, and every client could read data that ACLs used to
+protect. `former_cluster` therefore looks for a copy of the old object, and enables authorization when in doubt. It uses
+the first of these sources that exists:
+
+1. The copy that `strandline delete` saved when it deleted the Cluster. Its settings are used as they are.
+2. The newest copy that a broker saved on its volume. This copy may be outdated, so authorization is also enabled if ACLs
+   exist.
+3. No copy. Authorization is enabled if anything suggests that access was restricted: ACLs, users, tenants, a listener
+   with SASL or TLS, or a copy from `strandline delete` that cannot be read.
 """
 
 from __future__ import annotations
@@ -24,13 +30,13 @@ from strandline_cluster.tenancy import recorded_tenants
 from strandline_cluster.user_credentials import entries_of, read_credentials
 from strandline_operator.controller.world import World
 
-# These fields are requests to an earlier start, and not settings.
+# These fields of the spec asked the old Cluster to stop or to restore itself. The new Cluster must do neither.
 _OMITTED_FIELDS: Final = ("suspended", "bootstrap")
 _KEPT_ANNOTATIONS: Final = (ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE, ANNOTATION_DEV_DEFAULTS)
 
 
 class FormerCluster(NamedTuple):
-    """What a deleted Cluster is created with."""
+    """The spec and the annotations with which a deleted Cluster is created again."""
 
     spec: dict[str, Any]
     annotations: dict[str, str]
@@ -49,8 +55,8 @@ async def former_cluster(
     deleted = read_deleted_cluster(layout)
     if deleted is not None:
         return _from_copy(deleted, f"Cluster {name} was deleted, and is created again with its settings")
-    saved = _newest_copy(layout, name)
-    # A damaged copy may have had authorization.
+    saved = _newest_broker_copy(layout, name)
+    # If the file from `strandline delete` exists at this point, it is damaged, and it may have had authorization.
     may_restrict = has_acls or authenticates_clients or layout.deleted_cluster_file.exists()
     if saved is None and not may_restrict and not await _has_identities(store, world):
         message = (
@@ -70,7 +76,8 @@ async def former_cluster(
         former.spec["authorization"] = {"type": "simple"}
     else:
         former = _from_copy(saved, f"Cluster {name} was missing, and is created again from the brokers' copy")
-    # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
+    # Keep the defaults that existing topics inherited from the deleted Cluster. Otherwise Kafka's default retention
+    # would apply to those topics, and could delete their records.
     config = inherited_defaults(world) | (former.spec.get("config") or {})
     if config:
         former.spec["config"] = config
@@ -94,8 +101,11 @@ def _from_copy(cluster: Cluster, message: str) -> FormerCluster:
     return FormerCluster(spec, annotations, message)
 
 
-def _newest_copy(layout: DataDir, name: str) -> Cluster | None:
-    """Return the newest Cluster that a broker has saved with its view. Missing and damaged files are skipped."""
+def _newest_broker_copy(layout: DataDir, name: str) -> Cluster | None:
+    """Return the newest Cluster object that any broker has saved, or None if no broker has a readable one.
+
+    Each broker saves its view of the cluster's objects in a file on its volume. Missing and damaged files are skipped.
+    """
     newest: Cluster | None = None
     newest_version: tuple[int, int] | None = None
     for broker_id in layout.broker_ids():
@@ -105,6 +115,8 @@ def _newest_copy(layout: DataDir, name: str) -> Cluster | None:
             cluster = view.last_cluster
             if view.state is None or cluster is None:
                 continue
+            # Resource versions are comparable only within one era, which is the time between two recoveries of the
+            # store.
             version = (view.state.recovery.era, int(cluster.meta.resource_version))
             if newest_version is None or version > newest_version:
                 newest, newest_version = cluster, version
