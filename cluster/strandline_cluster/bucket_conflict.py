@@ -1,7 +1,14 @@
-"""What brokers have found out about a newer bucket, which is an annotation on ClusterState (design 11.7). Pure.
+"""Records whether a cluster's bucket has writes that the cluster does not know (design 11.7). Does no I/O.
 
-A bucket is *newer* if it has writes that the cluster's store does not know, for example because the store was restored from
-a backup or a clone of the cluster uses the same bucket. In a *takeover*, an administrator lets this cluster use it anyway.
+Brokers upload records to a bucket in object storage. The bucket is *newer* if it has writes that the cluster's store
+does not know, for example because the store was restored from a backup or a clone of the cluster uses the same bucket.
+Writing to such a bucket could damage the other data, so brokers record the conflict in an annotation on the
+ClusterState:
+
+1. A broker finds that the bucket is newer, and opens an *incident*, which is a named occurrence of the conflict.
+2. If the cluster lost the bucket while it was running, it writes a *contest*. This empty object in the bucket tells the
+   other cluster to remove nothing.
+3. An administrator accepts the incident by name. This starts a *takeover*, after which this cluster uses the bucket.
 """
 
 from __future__ import annotations
@@ -21,7 +28,7 @@ from strandline_cluster.patches import Patch
 
 
 class BucketConflict(NamedTuple):
-    """The annotation."""
+    """The content of the annotation. The defaults describe a cluster that has never had a conflict."""
 
     incident: str = ""
     """The name under which an administrator can accept a takeover, or empty if the bucket is not newer."""
@@ -30,11 +37,12 @@ class BucketConflict(NamedTuple):
     pending_epoch: int = 0
     """While an accepted takeover is unfinished, the leader epoch that every partition must reach."""
     takeover_epoch: int = 0
-    """That epoch of the last finished takeover. Objects of lower epochs may be another cluster's."""
+    """The `pending_epoch` of the last finished takeover. Bucket objects of lower epochs may be another cluster's."""
     contest: str = ""
-    """The token of the last contest that this cluster has written. It outlasts its incident."""
+    """The token that identifies the last contest that this cluster has written. It is kept after the incident ends."""
     was_displaced: bool = False
-    """Whether the last finished takeover took the bucket back from a clone, whose deletions it undoes."""
+    """Whether the last finished takeover took the bucket back from a clone. Such a takeover undoes the clone's deletions.
+    """
 
 
 @lru_cache(maxsize=16)
@@ -49,6 +57,7 @@ def conflict_of(state: ClusterState | None) -> BucketConflict:
 
 def bucket_patch(state: ClusterState, stamp: BucketStamp, conflict: BucketConflict) -> Patch:
     """Return the patch that sets the bucket stamp and the conflict, unless another writer has changed either."""
+    # The patch tests both annotations, even if it changes only one. None tests that an annotation is absent.
     former = {
         ANNOTATION_BUCKET_STAMP: str(state.bucket_stamp) if state.bucket_stamp.number else None,
         ANNOTATION_BUCKET_CONFLICT: state.bucket_conflict or None,
@@ -59,6 +68,7 @@ def bucket_patch(state: ClusterState, stamp: BucketStamp, conflict: BucketConfli
     if conflict != conflict_of(state):
         changed[ANNOTATION_BUCKET_CONFLICT] = to_annotation(conflict)
     parent = "metadata", "annotations"
+    # A JSON patch cannot add a key to a missing mapping, so the patch then creates the whole mapping.
     if not state.has_annotations:
         return Patch([(pointer(*parent), None)], [{"op": "add", "path": pointer(*parent), "value": changed}])
     return Patch(

@@ -13,6 +13,14 @@ number of appended changes. Each checksum is the CRC-32 of the JSON that follows
     strandline-view 1 CHECKSUM
     {"cluster": ..., "objects": ..., "lost": ..., "position": ...}
     CHECKSUM {"objects": ..., "gone": ..., "position": ...}
+
+Three more terms appear below:
+
+- A deleted topic is *purged* once the ClusterState lists its id, which allows brokers to delete its data.
+- If the store is restored from a backup, it is older than the cache. A *recovery* writes the newer objects back (see
+  `recovery.py`). The recovery is *held* while it waits for a user to correct or accept objects that may be outdated.
+- The cache's *provenance* (`view_provenance.py`) records the store versions that the cache has reached, and the lost
+  objects. It is saved under "position" and "lost".
 """
 
 from __future__ import annotations
@@ -113,7 +121,8 @@ _PARSERS: Final[dict[str, Any]] = {
 }
 # The kinds that a broker needs to keep serving, which are saved on disk. Topics are needed only for admin requests.
 _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULES)
-# The fields of the Cluster that keep their newest known values while a recovery is held.
+# The fields of the Cluster's spec that restrict clients. A restored Cluster may have older, more permissive values, so
+# these fields keep their newest known values while a recovery is held.
 _HELD_FIELDS: Final = ("authorization", "kafkaAdmin")
 # Header of the on-disk copy.
 _MAGIC: Final = b"strandline-view 1"
@@ -122,7 +131,8 @@ _DELETED_CLUSTER: Final = "deletedCluster"
 # An appended line begins with eight hexadecimal digits and a space.
 _CHECKSUM_BYTES: Final = 9
 
-# Length of the change history. Brokers normally consume changes after every few events.
+# The number of objects that `changed_since` remembers. Brokers normally consume changes after every few events, and a
+# caller that falls further behind rebuilds everything.
 _CHANGES_MAX: Final = 4_096
 
 # All Lease fields except those that change with every renewal.
@@ -137,15 +147,20 @@ _lease_details: Final = operator.attrgetter(
 GROUP_CONFIG_KINDS: Final = (CLUSTER_STATE, ACCESS_RULES)
 """The kinds from which `ClusterCache.group_configs` is derived."""
 LARGE_SLICE_COUNT: Final = 50
-"""From this many slices, a list is expensive enough to be avoided and spread out."""
+"""The number of slices from which a cluster counts as large. Listing that many is expensive, so views list less often."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Change:
     """An object was created (`old` is None), changed, or deleted (`new` is None).
 
-    `substantial` is False if only a status, a Lease's renewal time or the watch probe differs. A deleted PartitionSet does
-    not authorize deleting data. See `ClusterState.purged_topic_ids`.
+    Both are None if a User was deleted that could never be parsed.
+
+    `substantial` is False if the change needs no reaction. That is the case if only a status or a Lease's renewal time
+    differs, or if `WatchProbe` has touched the object to test a watch.
+
+    A deleted PartitionSet does not authorize deleting the topic's data, because the object may have been deleted by
+    mistake. Only `ClusterState.purged_topic_ids` does.
     """
 
     kind: str
@@ -156,7 +171,11 @@ class Change:
 
 
 class Changed(NamedTuple):
-    """An object that last changed in the view's `version`, and the names of the affected topics."""
+    """An entry of the history that `ClusterCache.changed_since` returns.
+
+    `version` is the cache's version after the object's last change. `topics` names the affected topics if the object is
+    a slice, and is empty otherwise.
+    """
 
     version: int
     kind: str
@@ -182,7 +201,7 @@ class _LastCluster(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class TopicView:
-    """The slices of one topic. Slice 0 is authoritative."""
+    """One topic, joined from its slices in partition order. Topic-wide values, such as the config, come from slice 0."""
 
     topic_id: UUID
     topic_name: str
@@ -270,7 +289,8 @@ class ClusterCache:
         # The result of `group_configs`, until the ClusterState or an AccessRules object changes.
         self._group_configs: EffectiveGroupConfigs | None = None
         self.provenance = Provenance()
-        # Set until the next list of PartitionSets if the slices that the list lacks are not lost (`_keep_if_lost`).
+        # True after the cache has missed some purges (`_has_missed_purges`), until the next list of PartitionSets. A slice
+        # that disappears in that time may belong to a purged topic, so `_keep_if_lost` does not record it as lost.
         self._expects_missing_slices = False
         # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
@@ -325,16 +345,22 @@ class ClusterCache:
 
     @property
     def detects_rollbacks(self) -> bool:
-        """Whether every broker takes part in the detection of older copies. Restored Leases cannot turn this off."""
+        """Whether every broker can detect that the store was rolled back to a backup, which needs format version 7.
+
+        The result stays true once that version was confirmed, because a restored store may bring back older Leases.
+        """
         return self.provenance.had_format_7 or self.format_version >= FORMAT_7
 
     @property
     def is_frozen(self) -> bool:
-        """Whether only Leases are followed, because the store may be older than this view (design section 11.5)."""
+        """Whether the cache has stopped following every kind but Leases (design section 11.5).
+
+        A broker freezes its view if the store may be older than the view, so that old objects do not replace newer ones.
+        """
         return self.provenance.frozen is not None
 
     def version_of(self, kind: str) -> int:
-        """Return the resource version up to which the view has a kind."""
+        """Return the store's resource version up to which the cache has received the changes of a kind."""
         if kind in self.provenance.versions:
             return self.provenance.versions[kind]
         # The copy on disk came from an earlier release, which saved no versions.
@@ -351,7 +377,11 @@ class ClusterCache:
 
     @property
     def probed_slice(self) -> PartitionSet | None:
-        """The slice for `WatchProbe`, or None if it is missing or the cluster is small enough to list."""
+        """The slice that `WatchProbe` changes to test whether the watch of PartitionSets still delivers events.
+
+        It is the first slice of `__consumer_offsets`. The result is None if that slice is missing, or if the cluster is
+        small enough to list all slices instead.
+        """
         if not self.is_large:
             return None
         topic = self._by_name.get(CONSUMER_OFFSETS)
@@ -537,7 +567,7 @@ class ClusterCache:
         return ParsedObject(name, obj["metadata"].get("uid", ""), value, encoded)
 
     def _put(self, kind: str, parsed: ParsedObject) -> Change | None:
-        """Store a new version of an object, and return the change, if any."""
+        """Store a parsed object and update the indexes. Return the change, or None if the cache's objects are unchanged."""
         name, uid, new, encoded = parsed
         if isinstance(new, Exception):
             # Keep the last valid version, so that one malformed object does not remove a topic or a broker.
@@ -563,6 +593,10 @@ class ClusterCache:
         return change
 
     def _remove(self, kind: str, name: str) -> Change | None:
+        """Remove an object and update the indexes. Return the change, or None if there is nothing to report.
+
+        If the removal is unexpected, the object's last version is kept as a lost object.
+        """
         was_malformed = self._malformed[kind].pop(name, None) is not None
         old = self._objects[kind].pop(name, None)
         if old is None:
@@ -602,6 +636,7 @@ class ClusterCache:
             self._index_slice(change)
 
     def _index_purges(self, change: Change) -> None:
+        """Refresh `purged_ids` from the ClusterState, and stop treating the slices of purged topics as lost."""
         self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
         self.provenance.forget_purged(self.purged_ids)
         if _has_missed_purges(change):
@@ -621,7 +656,11 @@ class ClusterCache:
                 self._index_topic(part.topic_id, part.topic_name)
 
     def _record_change(self, change: Change) -> None:
-        """Move an object to the end of the history. The entry keeps the topics of the object's earlier entry."""
+        """Increase `version`, and move the changed object to the end of the history.
+
+        The history has one entry for each object. The new entry inherits the topics of the entry that it replaces,
+        because a caller may not have seen that entry yet.
+        """
         self.version += 1
         key = change.kind, change.name
         former = self._changed.pop(key, None)
@@ -701,7 +740,11 @@ class ClusterCache:
         return self.capture_changes(changes)()
 
     def capture(self) -> Callable[[], bytes]:
-        """Return a job for any thread that returns what `to_bytes` returns now."""
+        """Take a snapshot of the cache, and return a function that serializes the snapshot as `to_bytes` would.
+
+        Taking the snapshot is cheap, but serializing a large cluster is not. The caller can run the function in another
+        thread while the cache keeps changing.
+        """
         # AccessRules that were never listed are omitted, because an empty list would mean that there are no rules.
         objects = {
             kind: list(encoded.values())
@@ -718,7 +761,8 @@ class ClusterCache:
         return partial(_with_checksum, _MAGIC + b" %08x\n", document)
 
     def capture_changes(self, changes: Iterable[Changed]) -> Callable[[], bytes]:
-        """Return a job for any thread that returns what `changes_to_bytes` returns now."""
+        """Like `capture`, but the returned function serializes only the changed objects, as `changes_to_bytes` would."""
+        # Even an empty list tells the reader of the copy that AccessRules have been listed (see `_apply_appended`).
         objects: dict[str, list[bytes]] = {ACCESS_RULES: []} if ACCESS_RULES in self._listed else {}
         gone: dict[str, list[bytes]] = {}
         for change in changes:
@@ -803,7 +847,11 @@ def _usable_slices(slices_by_index: Mapping[int, PartitionSet]) -> tuple[Partiti
 
 
 def _has_missed_purges(change: Change) -> bool:
-    """Return whether so many topics were purged between two ClusterStates that the later one may not list them all."""
+    """Return whether so many topics were purged between two ClusterStates that the later one may not list them all.
+
+    The ClusterState lists only the last `MAX_PURGED_IDS` purges. If the new list still has the last id of the old list,
+    then it also has every id that was added since.
+    """
     old, new = change.old, change.new
     if not isinstance(old, ClusterState) or not isinstance(new, ClusterState):
         return False

@@ -1,7 +1,14 @@
-"""The settings in `Cluster.spec.config`, the defaults that topics inherit, and the partition limits. Pure.
+"""The settings in `Cluster.spec.config`, the defaults that topics inherit, and the partition limits. Does no I/O.
 
-Besides topic defaults, the settings control the layout of the internal topics, leader rebalancing, reassignments, the
-number of partitions and automatic topic creation. They have Kafka's names and meanings wherever Kafka has an equivalent.
+`Cluster.spec.config` is one mapping with two kinds of entries:
+
+- A *cluster setting* is listed in `CLUSTER_SETTINGS`. These control the layout of the internal topics, leader
+  rebalancing, reassignments, the number of partitions and automatic topic creation. Read one with `setting`.
+- Any other entry, such as `retention.ms`, is a *topic default*, which applies to each topic that does not set the key
+  itself. Read these with `config_defaults`.
+
+Settings have Kafka's names and meanings wherever Kafka has an equivalent. Brokers and the operator enforce the two
+limits on the number of partitions with `PartitionCapacity`.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `ShareCoordinatorConfig`, `ReplicationConfigs`.
 """
@@ -301,7 +308,11 @@ def has_tiering(objects: ClusterObjects) -> bool:
 
 
 def count_replicas(part: PartitionSet) -> int:
-    """Return the replicas that a slice counts toward `broker.max.partitions` once its reassignments are complete."""
+    """Return the number of replicas that a slice (one PartitionSet) counts toward `broker.max.partitions`.
+
+    A partition that is being reassigned counts with the replicas that it will have afterwards. If the topic follows the
+    cluster's default replication factor, that default decides how many replicas each partition counts as.
+    """
     if part.default_factor is not None:
         return len(part.partitions) * part.default_factor.counted_replicas
     if not part.partitions:
@@ -336,7 +347,11 @@ class PartitionCapacity:
         self._partitions = self._replicas = 0
 
     def has_headroom(self, partitions: int) -> bool:
-        """Return whether these partitions leave half the capacity free or are negligible, at any replication factor."""
+        """Return whether the cluster is so far from its limits that these new partitions are of no concern.
+
+        For each limit, the partitions must either leave half of the capacity free, or need at most a hundredth of the
+        free capacity. The check assumes the highest possible replication factor, and reserves nothing.
+        """
         cluster_limit = setting_or_default(self._config, MAX_PARTITIONS)
         broker_limit = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
         if not _leaves_headroom(self._partitions, partitions, cluster_limit):
@@ -346,9 +361,10 @@ class PartitionCapacity:
         return _leaves_headroom(self._replicas, most_replicas, broker_limit * self._broker_count)
 
     def fits_hidden(self, partitions: int, replicas: int) -> bool:
-        """Return whether this many hidden partitions and replicas are within their own limits (design section 6.3).
+        """Return whether the cluster may keep this many partitions and replicas of deleted topics (design section 6.3).
 
-        These equal the limits on visible partitions, but are never below the defaults.
+        A deleted topic is hidden from clients, but keeps its partitions during a grace period. Hidden partitions are
+        counted separately. Their limits equal the limits on visible partitions, but are never below the defaults.
         """
         cluster_limit = max(setting_or_default(self._config, MAX_PARTITIONS), DEFAULT_MAX_PARTITIONS)
         broker_limit = max(

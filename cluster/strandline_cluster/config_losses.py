@@ -68,7 +68,12 @@ def held_retention(
     stored: PartitionSet,
     config: Mapping[str, str],
 ) -> str | None:
-    """Return a message if `config` would delete records that a restore to an earlier time has brought back."""
+    """Return a message if `config` would delete records that a restore to an earlier time has brought back.
+
+    The caller must then keep the settings of the slice `stored` and show the message. None means that `config` may be
+    applied: the cluster was not restored to an earlier time, the topic is newer than the restore, a user has accepted
+    the change, or the change deletes nothing.
+    """
     as_of = state.restored_as_of if state is not None else ""
     if not as_of or cluster is None:
         return None
@@ -77,7 +82,9 @@ def held_retention(
         return None
     if _accepts_retention(topic.meta, as_of) or _accepts_retention(cluster.meta, as_of):
         return None
-    losses = "; ".join(config_losses(_retention(stored.config), _retention(config)))
+    losses = "; ".join(
+        config_losses(_only_retention_settings(stored.config), _only_retention_settings(config))
+    )
     if not losses:
         return None
     return (
@@ -88,9 +95,11 @@ def held_retention(
 
 
 def is_retention_paused(state: ClusterState | None, cluster: Cluster | None, now_ms: int) -> bool:
-    """Return whether retention waits after a restore to an earlier time, which may have restored the wrong settings too.
+    """Return whether brokers must not yet delete records by retention, after a restore to an earlier time.
 
-    The time of a suspension does not count.
+    The restore may have brought back the wrong settings too. Retention therefore pauses for `RETENTION_PAUSE_MS`, or
+    until a user accepts the settings on the Cluster. Time during which the cluster is suspended does not count toward
+    the pause.
     """
     if state is None or not state.restored_as_of:
         return False
@@ -101,8 +110,9 @@ def is_retention_paused(state: ClusterState | None, cluster: Cluster | None, now
 
 
 def _accepts_retention(meta: ObjectMeta, as_of: str) -> bool:
+    """Return whether a user has annotated this object to accept its retention after the restore to the time `as_of`."""
     return canonical_time(meta.annotations.get(ANNOTATION_ACCEPT_RETENTION, "")) == as_of
 
 
-def _retention(config: Mapping[str, str]) -> dict[str, str]:
+def _only_retention_settings(config: Mapping[str, str]) -> dict[str, str]:
     return {name: config[name] for name in RETENTION_SETTINGS if name in config}

@@ -19,24 +19,29 @@ class EffectiveGroupConfigs(NamedTuple):
     """The group configs of a cluster."""
 
     by_group: Mapping[str, Mapping[str, str]]
-    """The configs that each group sets, by group id. They include the hidden keys of dead letters."""
+    """The configs that each group sets, by group id. They include `DEAD_LETTER_PRINCIPAL` and `DEAD_LETTER_HOST`, which
+    clients must not see.
+    """
     declared_in: Mapping[str, AccessRules]
     """The object whose declaration applies, for each declared group."""
 
     def of(self, group_id: str, lock_range_ms: tuple[int, int]) -> Mapping[str, str]:
-        """Return the configs that a group sets, on a broker that allows this range of lock durations.
+        """Return the configs that a group sets, without the defaults of the other configs.
 
-        The operator does not know the range of each broker, so a broker clamps a declared duration.
+        `lock_range_ms` is the lowest and the highest `share.record.lock.duration.ms` that the calling broker allows. The
+        operator cannot check a User's declaration against that range, because it does not know the range of each broker.
+        A declared duration is therefore clamped here.
         """
         configs = self.by_group.get(group_id, {})
         return clamp_lock_duration(configs, lock_range_ms) if group_id in self.declared_in else configs
 
 
 def resolve(state: ClusterState | None, sources: Iterable[AccessRules]) -> EffectiveGroupConfigs:
-    """Combine the configs of clients with the declarations.
+    """Return the configs in effect, from those that clients stored in `state` and those that `sources` declare.
 
-    Two objects declare one group while the group passes from one User to another. Declarations are never merged: a User's
-    precedes a restored one, and then the first object by name applies.
+    Two AccessRules objects can declare the same group, for example while the group moves from one User to another. Their
+    declarations are never merged. An object that belongs to a User wins over an object that a restore created, and
+    otherwise the first object by name wins.
     """
     by_group: dict[str, Mapping[str, str]] = dict(state.group_configs) if state is not None else {}
     declared_in: dict[str, AccessRules] = {}
@@ -46,6 +51,7 @@ def resolve(state: ClusterState | None, sources: Iterable[AccessRules]) -> Effec
             if group.name in declared_in:
                 continue
             declared_in[group.name] = source
+            # Record on whose behalf the group's dead letters (the records that it failed to process) are written.
             author = {DEAD_LETTER_PRINCIPAL: group.principal, DEAD_LETTER_HOST: WILDCARD}
             by_group[group.name] = {**group.config, **author}
     return EffectiveGroupConfigs(by_group, declared_in)

@@ -1,10 +1,21 @@
-"""The contract of a flush, which uploads everything that was committed before its request (design 7.6). Pure.
+"""The state of a flush, and the rules by which all of its participants judge its progress (design 7.6). Does no I/O.
 
-    annotation on the Cluster --any broker--> UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
+Brokers normally upload records to the bucket with a delay. A *flush* uploads everything that was committed before it was
+requested, for example before the cluster is suspended. The brokers coordinate through the cluster store:
 
-`FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker reports its progress in
-its Lease. A broker's *duties* are the partitions that it leads and must flush. A phase is finished when the report of every
-leader covers its duties. A `FlushReport` has a constant size, because it identifies the duties by a digest.
+1. The requester sets the annotation `ANNOTATION_REQUEST` on the Cluster to a new value.
+2. Any broker starts the flush by writing a `FlushState` to an annotation on the ClusterState. That annotation changes
+   only by compare-and-swap, so several brokers can safely try at once.
+3. Each broker works on its *duties*, which are the partitions that it leads and must flush. It publishes its progress as
+   a `FlushReport` in its Lease.
+4. When every leader has reported all of its duties as done, the flush enters the next phase:
+
+    UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
+
+A report identifies the duties by a digest, so its size does not grow with the number of partitions. If a leadership
+moves, the digest no longer matches, and the phase waits for a new report.
+
+A *slice* is one PartitionSet object, which holds some or all of the partitions of a topic.
 """
 
 from __future__ import annotations
@@ -37,6 +48,7 @@ ANNOTATION_REQUEST: Final = f"{GROUP}/flush"
 """On the Cluster. Every new value requests a flush."""
 ANNOTATION_DELETION_MARKED: Final = f"{GROUP}/deletion-marked"
 """On ClusterState: the UID of the Cluster whose deletion is marked in the bucket."""
+# These limits keep the annotations and the status small, however many topics and problems a cluster has.
 MAX_OPTED_OUT: Final = 50
 MAX_PROBLEMS: Final = 20
 MAX_PROBLEM_LENGTH: Final = 400
@@ -108,9 +120,10 @@ def to_annotation(value: NamedTuple) -> str:
 
 
 def parse_annotation(empty: _Annotation, text: str, *, malformed: _Annotation | None = None) -> _Annotation:
-    """Parse the result of `to_annotation`. `empty` supplies the type and the default of each field.
+    """Parse the result of `to_annotation` into a named tuple of the same type as `empty`.
 
-    A malformed text gives `malformed`, or by default `empty`, which only delays a flush.
+    `empty` supplies the type and the default of each field. If the text is malformed, the result is `malformed` if that
+    is given, and otherwise `empty`. For a flush, an empty state is safe because it only causes a delay.
     """
     try:
         document = orjson.loads(text)
@@ -175,9 +188,11 @@ SliceDuties = Mapping[int, Mapping[int, int]]
 
 @dataclass(frozen=True)
 class Duties:
-    """The duties of one leader: the slices in which it has any, in the order of their names.
+    """All partitions that one leader must flush. Iterating yields a `Duty` for each.
 
-    An object for each partition would make the garbage collector pause a large cluster's broker.
+    `slices` has the slices in which the leader has a duty, sorted by name so that every process computes the same
+    `coverage`. `Duty` objects are created only during iteration, because keeping one for each partition would cause long
+    garbage collector pauses in a large cluster.
     """
 
     leader: int = NO_LEADER
@@ -229,7 +244,10 @@ def skipped_deleted_topics(sets: Iterable[PartitionSet], purged_ids: Collection[
 
 
 def describe_exceptions(flush: FlushState) -> str:
-    """Return what a complete flush has left out as the end of a sentence, or an empty string."""
+    """Return a clause that says what a complete flush did not upload, or an empty string if it uploaded everything.
+
+    The caller appends the clause to a sentence. An example is ", except the records of 2 topics that opted out".
+    """
     exceptions = []
     count = flush.opted_out_count
     if count:
@@ -245,10 +263,10 @@ def duties(sets: Iterable[PartitionSet]) -> dict[int, Duties]:
 
 
 def slice_duties(part: PartitionSet) -> SliceDuties:
-    """Return the duties in one slice.
+    """Return the partitions of one slice that must be flushed, grouped by leader.
 
-    Partition 0 of every topic is included, because its leader writes the topic manifest. A hidden partition without a
-    leader is omitted, so that a deleted topic cannot fail a flush by being offline.
+    Partition 0 is included even if the topic's records are not uploaded, because its leader writes the topic's manifest
+    to the bucket. An offline partition of a deleted topic is omitted, so that it cannot block the flush.
     """
     by_leader: dict[int, dict[int, int]] = {}
     has_data = uploads_records(part) or part.topic_name in SNAPSHOT_TOPICS
@@ -311,6 +329,7 @@ def problems(
         broker_duties = assigned.get(broker_id, Duties())
         report = report_of(lease)
         if not report.belongs_to(flush):
+            # The report is from an earlier flush or phase, so treat the broker as not having reported.
             report = FlushReport()
         if lease is not None and lease.format_version < FORMAT_5:
             reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"

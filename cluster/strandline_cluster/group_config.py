@@ -1,5 +1,8 @@
 """Group configs (KIP-848, KIP-932, KIP-1071): names, types, defaults, valid values and documentation. Pure.
 
+A group config overrides a broker setting for one consumer, share or streams group, such as its session timeout.
+`GROUP_CONFIGS` defines the configs, `validate` checks the values that a user gives, and `effective` adds the defaults.
+
 The Kafka admin API stores them in `ClusterState.groupConfigs`, and Users declare them (`effective_group_configs`).
 
 Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`; Kafka 4.3 for `FORMAT_6_CONFIGS`,
@@ -16,13 +19,18 @@ from dataclasses import replace
 from strandline_cluster.topic_config import ConfigType, InvalidTopicConfig, suggest
 from strandline_cluster.topic_config import TopicConfig as ConfigKey
 
+# A dead letter is a record that a broker writes to a separate topic when a share group gives up on a record.
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
 DEAD_LETTER_PRINCIPAL = "strandline.deadletterqueue.principal"
 DEAD_LETTER_HOST = "strandline.deadletterqueue.host"
-"""These two are kept among a group's configs. Clients and Users can neither describe nor set them."""
+"""The principal and the host on whose behalf dead letters are written. Both are stored among a group's configs, but
+clients and Users can neither describe nor set them.
+"""
 MAX_GROUP_NAME_BYTES = 249
 """The longest id of a group that has configs."""
+# The following keys are not settings. Brokers use them in DescribeConfigs responses to report records that a group did
+# not process.
 LOST_KEY = "strandline.lost"
 """The key under which DescribeConfigs reports the records that were deleted before a consumer group read them."""
 SKIPPED_KEY = "strandline.skipped"
@@ -38,6 +46,8 @@ SHARE_LOST_KEY = "strandline.share.lost"
 DROPPED_PREFIX = "strandline.dropped."
 """Followed by `TOPIC-PARTITION`, this is the key under which DescribeConfigs reports a share group's dropped records."""
 
+# An ISO 8601 duration in days, hours, minutes and seconds, as in "by_duration:P1DT12H". Each `(?=.)` rejects a "P" or a
+# "T" that nothing follows.
 _BY_DURATION = re.compile(
     r"by_duration:P(?=.)([0-9]{1,18}D)?(T(?=.)([0-9]{1,18}H)?([0-9]{1,18}M)?([0-9]{1,18}(\.[0-9]{1,9})?S)?)?",
     re.ASCII,

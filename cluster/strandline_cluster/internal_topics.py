@@ -1,5 +1,8 @@
 """The internal topics, and the mapping of groups, transactional ids and share partitions to their partitions. Pure.
 
+As in Kafka, coordinators store their state in three compacted topics. A hash of the group id or the transactional id
+selects a partition (`partition_for`), and the leader of that partition is the coordinator.
+
 Internal topics are PartitionSets without a Topic object. The controller creates `__consumer_offsets` with the Cluster, and
 `__transaction_state` and `__share_group_state` on first use. The mapping depends on the partition count, so that count is
 fixed at creation. The replication factor grows as the cluster gains brokers.
@@ -42,7 +45,7 @@ TRANSACTION_STATE = "__transaction_state"
 SHARE_GROUP_STATE = "__share_group_state"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE))
 SNAPSHOT_TOPICS = frozenset((CONSUMER_OFFSETS, SHARE_GROUP_STATE))
-"""The internal topics whose offsets are saved in the bucket."""
+"""The internal topics that hold the offsets of groups. Brokers save snapshots of those offsets in the bucket."""
 _MIN_ISR = "min.insync.replicas"
 # From this replication factor on, `min.insync.replicas` is 2 unless the Cluster sets it.
 _MIN_FACTOR_FOR_TWO_IN_SYNC = 3
@@ -91,18 +94,22 @@ def transaction_state(cluster_config: Mapping[str, str], *, brokers: int) -> Int
     because an outcome that is already visible in some partitions must not be lost.
     """
     factor = min(setting(cluster_config, TRANSACTIONS_REPLICATION_FACTOR), max(brokers, 1))
-    config = _never_unclean(cluster_config, factor, TRANSACTIONS_SEGMENT_BYTES, TRANSACTIONS_MIN_ISR)
+    config = _compacted_with_clean_elections(
+        cluster_config, factor, TRANSACTIONS_SEGMENT_BYTES, TRANSACTIONS_MIN_ISR
+    )
     return InternalTopic(TRANSACTION_STATE, setting(cluster_config, TRANSACTIONS_PARTITIONS), factor, config)
 
 
 def share_group_state(cluster_config: Mapping[str, str], *, brokers: int) -> InternalTopic:
     """Return the layout of `__share_group_state`, by the rules of `transaction_state`. Raises InvalidTopicConfig."""
     factor = min(setting(cluster_config, SHARE_STATE_REPLICATION_FACTOR), max(brokers, 1))
-    config = _never_unclean(cluster_config, factor, SHARE_STATE_SEGMENT_BYTES, SHARE_STATE_MIN_ISR)
+    config = _compacted_with_clean_elections(
+        cluster_config, factor, SHARE_STATE_SEGMENT_BYTES, SHARE_STATE_MIN_ISR
+    )
     return InternalTopic(SHARE_GROUP_STATE, setting(cluster_config, SHARE_STATE_PARTITIONS), factor, config)
 
 
-def _never_unclean(
+def _compacted_with_clean_elections(
     cluster_config: Mapping[str, str], factor: int, segment_bytes_key: str, min_isr_key: str
 ) -> dict[str, str]:
     """Return the config of `_compacted`, with its own minimum ISR setting and without unclean elections."""
@@ -129,8 +136,9 @@ def _compacted(cluster_config: Mapping[str, str], factor: int, segment_bytes_key
 
 @functools.lru_cache(maxsize=4096)
 def partition_for(key: str, partition_count: int) -> int:
-    """Return the partition of `key` among `partition_count`."""
+    """Return the partition of an internal topic that stores the state of a group id or a transactional id."""
     hashed = java_hash(key)
+    # Kafka's `Utils.abs` maps the smallest int to 0, because Java cannot represent its absolute value.
     return (0 if hashed == _INT_MIN else abs(hashed)) % partition_count
 
 

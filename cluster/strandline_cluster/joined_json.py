@@ -1,7 +1,10 @@
-"""Joins objects that are already JSON into one document, without blocking other threads.
+"""Joins values that are already encoded as JSON into one document, without blocking other threads.
 
-The saved view of a large cluster has tens of megabytes. `orjson` would hold the interpreter lock while it copies them,
-whereas `bytes.join` releases it.
+A broker keeps the JSON of the cluster's objects, and saves them to disk as one document (see `cache.py`). In a large
+cluster, that document has tens of megabytes. `orjson` would hold the interpreter lock while it copies them, which would
+stall the event loop, whereas `bytes.join` releases the lock.
+
+    join_json({"ids": [b"1", b"2"], "name": b'"a"'}) == b'{"ids":[1,2],"name":"a"}'
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ def join_json(document: Document) -> bytes:
 
 
 def _pieces(document: Document) -> Iterator[bytes]:
+    """Yield the encoded values of a document, and the keys and punctuation between them, in output order."""
     if isinstance(document, bytes):
         yield document
     elif isinstance(document, list):

@@ -1,6 +1,10 @@
 """The subset of JSON Pointer (RFC 6901) and JSON Patch (RFC 6902) that cluster stores need. Pure.
 
-It supports `add`, `replace`, `remove` and `test`. No caller uses `move` or `copy`.
+Objects in the cluster store are changed with JSON patches. The Kubernetes API server applies a patch itself, and the
+embedded stores use `apply` to get the same result. A *pointer* such as "/spec/partitions/0" names a value in a document,
+and its *tokens* are the keys and array indexes between the slashes.
+
+The module supports `add`, `replace`, `remove` and `test`. No caller uses `move` or `copy`.
 """
 
 from __future__ import annotations
@@ -126,6 +130,7 @@ def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
 
 
 def _apply_one(document: Any, operation: dict[str, Any], copied_ids: set[int]) -> None:
+    """Apply one operation to `document` in place. Raises PatchError, FailedTestError."""
     op, path = operation.get("op"), operation.get("path")
     if op not in ("add", "replace", "remove", "test") or not isinstance(path, str):
         raise PatchError(f"{operation!r} is not a supported operation (add, replace, remove, test)")
@@ -139,7 +144,7 @@ def _apply_one(document: Any, operation: dict[str, Any], copied_ids: set[int]) -
     tokens = parse(path)
     if not tokens:
         raise PatchError("the whole document cannot be patched")
-    parent, value = _unshared(document, tokens[:-1], copied_ids), operation.get("value")
+    parent, value = _copy_path_for_writing(document, tokens[:-1], copied_ids), operation.get("value")
     if isinstance(parent, dict):
         _apply_to_object(parent, tokens[-1], op, value, path)
     elif isinstance(parent, list):
@@ -148,8 +153,12 @@ def _apply_one(document: Any, operation: dict[str, Any], copied_ids: set[int]) -
         raise PatchError(f"cannot {op} {path}: its parent does not exist")
 
 
-def _unshared(document: Any, tokens: Iterable[str], copied_ids: set[int]) -> Any:
-    """Return the value at `tokens`, if any. Containers on the path are copied unless `copied_ids` lists them."""
+def _copy_path_for_writing(document: Any, tokens: Iterable[str], copied_ids: set[int]) -> Any:
+    """Return the value at `tokens`, after making it safe to modify. The result is no container if the path is missing.
+
+    `document` still shares containers with the caller's original. Each shared container on the path is replaced in
+    `document` by a shallow copy. The copy's id is added to `copied_ids`, so that later operations do not copy it again.
+    """
     value = document
     for token in tokens:
         child = value.get(token) if isinstance(value, dict) else _resolve(value, (token,))
@@ -173,6 +182,7 @@ def _apply_to_object(parent: dict[str, Any], key: str, op: str, value: Any, path
 
 def _apply_to_array(parent: list[Any], index_text: str, op: str, value: Any, path: str) -> None:
     if op == "add":
+        # The token "-" means the end of the array.
         index = len(parent) if index_text == "-" else _index(index_text, len(parent))
         if index is None:
             raise PatchError(f"cannot add {path}: the index is out of range")

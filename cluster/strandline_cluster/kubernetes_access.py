@@ -1,5 +1,8 @@
 """Finds the API server's address and credentials, from the pod's service account or from a kubeconfig file.
 
+`find_access` is the entry point. It returns an `Access`, from which `KubernetesApi` opens its connections. A process in
+a pod normally uses its service account, and a process outside Kubernetes uses a kubeconfig, as kubectl does.
+
 Files are read once at startup. Only a token file is read again, because the kubelet rotates it while the process runs.
 """
 
@@ -62,6 +65,7 @@ class BearerToken:
         return self._text != before
 
     def _read(self, path: Path) -> None:
+        """Load the token from its file. If the file is empty or unreadable, keep the previous token."""
         self._read_at = self._clock()
         try:
             # Blocking is harmless here, because the file is small and on a tmpfs.
@@ -81,6 +85,9 @@ class Access:
 
     `server` is https://host:port with an optional path and no trailing slash. `namespace` is that of the service account or
     the kubeconfig context. `tls` is None for plain HTTP, which only tests use.
+
+    `token` is None if the client authenticates with a certificate or not at all. If `server_name` is set, the server's
+    certificate must have that name instead of the host in `server`.
     """
 
     server: str
@@ -124,7 +131,7 @@ def from_kubeconfig(path: Path) -> Access:
         context = _find_entry(config, "contexts", "context", config.get("current-context") or "")
         cluster = _find_entry(config, "clusters", "cluster", context["cluster"])
         user = _find_entry(config, "users", "user", context["user"]) if context.get("user") else {}
-        return _access(path.parent, cluster, user, context.get("namespace") or "default")
+        return _access_from_entries(path.parent, cluster, user, context.get("namespace") or "default")
     except AccessError as error:
         raise AccessError(f"the kubeconfig {path}: {error}") from error
     except OSError as error:  # from a referenced file, or from OpenSSL
@@ -142,7 +149,10 @@ def _find_entry(config: dict[str, Any], group: str, key: str, name: str) -> dict
     raise AccessError(f"there is no {key} named {name!r}")
 
 
-def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], namespace: str) -> Access:
+def _access_from_entries(
+    directory: Path, cluster: dict[str, Any], user: dict[str, Any], namespace: str
+) -> Access:
+    """Build the access from a kubeconfig's cluster and user entries. Their file paths are relative to `directory`."""
     unsupported = sorted(
         _UNSUPPORTED_USER_KEYS.intersection(user) | _UNSUPPORTED_CLUSTER_KEYS.intersection(cluster)
     )
@@ -157,19 +167,19 @@ def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], name
         token.current()  # raises now if there is no token
     elif user.get("token"):
         token = BearerToken(text=user["token"])
-    tls = _tls(directory, cluster, user) if server.startswith("https://") else None
+    tls = _tls_context(directory, cluster, user) if server.startswith("https://") else None
     return Access(server, namespace, tls, token, cluster.get("tls-server-name"))
 
 
-def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
-    authorities = _content(directory, cluster, "certificate-authority")
+def _tls_context(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
+    authorities = _inline_or_file_content(directory, cluster, "certificate-authority")
     # Like kubectl, fall back to the system's CAs if the kubeconfig names none.
     context = client_context(ca_pem=authorities.decode("ascii") if authorities else None)
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    certificate = _content(directory, user, "client-certificate")
-    key = _content(directory, user, "client-key")
+    certificate = _inline_or_file_content(directory, user, "client-certificate")
+    key = _inline_or_file_content(directory, user, "client-key")
     if certificate and key:
         # OpenSSL loads certificates and keys only from files. The directory is private and is removed immediately.
         with tempfile.TemporaryDirectory(prefix="strandline-") as private:
@@ -180,7 +190,7 @@ def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.
     return context
 
 
-def _content(directory: Path, section: dict[str, Any], key: str) -> bytes:
+def _inline_or_file_content(directory: Path, section: dict[str, Any], key: str) -> bytes:
     """Return the content of `<key>-data`, or of the file named by `<key>`, relative to the kubeconfig's directory."""
     if section.get(f"{key}-data"):
         try:

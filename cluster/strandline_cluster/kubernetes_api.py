@@ -43,14 +43,15 @@ from strandline_cluster.store import (
 _MAX_MESSAGE: Final = 500
 # Upper limit on the delay that a server may request with Retry-After.
 _MAX_RETRY_AFTER_S: Final = 30.0
-# Status codes that reject the request itself. 401 and 403 are excluded, because credentials rotate and roles and quotas
-# change while a broker runs. `_error` has further rules for 404 and 410.
+# Status codes that reject the request itself, so that a retry cannot help. 401 and 403 are excluded, because credentials
+# rotate and roles and quotas change while a broker runs. `_error` has further rules for 404 and 410.
 _REJECTION_CODES: Final = frozenset({400, 404, 409, 410, 413, 415, 422})
 # The Status cause for a resource version that the server has not reached.
 _TOO_NEW: Final = "ResourceVersionTooLarge"
 
-# Go's encoder escapes these characters, and the API server's patch library compares the strings of a `test` in encoded
-# form. In JSON they occur only inside strings, so a plain replacement is safe.
+# Go's JSON encoder escapes these characters, and the API server compares the strings of a patch's `test` in encoded
+# form. A test of a value with "<" would therefore fail unless we escape it in the same way. In JSON these characters
+# occur only inside strings, so a plain replacement is safe.
 _GO_ESCAPES: Final = tuple(
     (char.encode(), b"\\u%04x" % ord(char))
     for char in ("<", ">", "&", "\N{LINE SEPARATOR}", "\N{PARAGRAPH SEPARATOR}")
@@ -81,6 +82,9 @@ class ApiRejection(Exception):  # noqa: N818 - named like the API server's reaso
     """The API server rejected the request without executing it.
 
     `reason` is the reason in the Status (`NotFound`, `AlreadyExists`, `Invalid`, ...), or empty if the server gave none.
+
+    A Status is the JSON object with which the API server describes an error. `code` is the HTTP status code, and
+    `causes` has the Status's details, such as the fields that are invalid.
     """
 
     def __init__(self, code: int, reason: str, message: str, causes: tuple[Cause, ...] = ()) -> None:
@@ -138,17 +142,25 @@ class ApiLimits:
     """
 
     requests: int = 16
+    """The maximum number of concurrent requests, not counting watches."""
     watches: int = 32
+    """The maximum number of open watches. They have their own limit because each holds its slot for minutes."""
     queue_s: float = 15.0
     """How long a request or a watch may wait at its concurrency limit."""
     connect_s: float = 2.0
+    """The timeout for opening a connection."""
     request_s: float = 5.0
     """The timeout of one request, and of the start of a watch."""
     watch_idle_timeout_s: float = 75.0
     """A watch ends if it receives no bytes for this long."""
     lease_idle_timeout_s: float = 3.5
-    """The same for Leases. Brokers renew every 3 s, and a stalled server must be detected before they all appear dead."""
+    """The idle timeout for a watch of Leases.
+
+    Brokers renew their Leases every 3 s, so a longer gap suggests that the server has stalled. The watcher must notice
+    the stall before the missing renewals make every broker appear dead.
+    """
     response_bytes: int = 64 << 20
+    """The maximum size of the response to one request."""
 
 
 class KubernetesApi:
@@ -160,6 +172,7 @@ class KubernetesApi:
         self._requests = asyncio.Semaphore(self.limits.requests)
         self._watches = asyncio.Semaphore(self.limits.watches)
         self._session: aiohttp.ClientSession | None = None
+        # The responses that are being read, so that `close` can interrupt their readers.
         self._responses: set[aiohttp.ClientResponse] = set()
         self._closed = False
 
@@ -220,6 +233,7 @@ class KubernetesApi:
                         return
                     yield chunk
         except (aiohttp.ClientError, OSError, ValueError, AccessError) as error:
+            # Once the stream has begun, a broken connection or an idle timeout only ends the stream.
             if not has_response:
                 raise self._unavailable("GET", path, error) from None
 

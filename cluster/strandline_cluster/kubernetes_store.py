@@ -1,7 +1,7 @@
 """A cluster store backed by one namespace of a Kubernetes API server (design sections 3.1, 3.5).
 
 The cluster's objects are custom resources, and brokers register in `coordination.k8s.io/v1` Leases. Each broker and the
-operator has its own store instance. The contract maps to the API as follows:
+operator has its own store instance. The methods of `ClusterStore` map to the API as follows:
 
 - `get` and `list` are consistent reads, because they never send a `resourceVersion`.
 - `patch_if` is a JSON patch that tests the UID and the given fields. A failed test, an inapplicable operation and a schema
@@ -64,7 +64,8 @@ _WATCH_TIMEOUT_RANGE_S: Final = (240, 360)
 
 # Reject unknown fields instead of pruning them, so that an outdated CRD cannot silently drop part of a write.
 _STRICT: Final = {"fieldValidation": "Strict"}
-# A status is pruned instead. Its rejection would leave the last status in place, which may say that all is well.
+# Writes of a status drop unknown fields instead. If an outdated CRD rejected the write, the previous status would stay
+# in place, and could report a healthy object that is no longer healthy.
 _PRUNING: Final = {"fieldValidation": "Ignore"}
 
 
@@ -90,7 +91,7 @@ class KubernetesStore:
         try:
             return kubernetes_api.received(kind, await self._api.request("GET", path))
         except ApiRejection as rejection:
-            raise _translated(kind, name, rejection) from None
+            raise _store_error_for(kind, name, rejection) from None
 
     async def list(self, kind: str, label: Label | None = None) -> tuple[list[Object], str]:
         """See `ClusterStore.list`."""
@@ -113,6 +114,11 @@ class KubernetesStore:
     async def _list_pages(
         self, kind: str, convert: Callable[[Object], _Item], label: Label | None
     ) -> tuple[_List[_Item], str]:
+        """Read all pages of a list. Return the converted objects, sorted by name, and the list's resource version.
+
+        Objects are converted page by page, so the raw JSON of a large list is never in memory all at once. Raises
+        ApiRejection if the server's token for the next page has expired.
+        """
         items_by_name: dict[str, _Item] = {}
         query = {"limit": str(_page_size(kind, ())), **kubernetes_api.selector(kind)}
         if label is not None:
@@ -214,10 +220,11 @@ class KubernetesStore:
         except ApiRejection as rejection:
             # A concurrent write gives 409. A failed test, an inapplicable operation and a schema violation give 422.
             if rejection.code not in (409, 422):
-                raise _translated(kind, name, rejection) from None
+                raise _store_error_for(kind, name, rejection) from None
             # Find the cause. These calls raise NotFound, Conflict with the differences, or Invalid.
             current = await self.get(kind, name)
             object_rules.check_tests(kind, current, uid, tests)
+            # The result is discarded. Applying the operations locally raises the error that names the bad path.
             if rejection.not_applied:
                 object_rules.apply_operations(kind, current, operations)
             if rejection.code == 409 or rejection.not_applied:
@@ -231,6 +238,8 @@ class KubernetesStore:
         path = self._path(kind, name)
         _check_pointers(tests)
         for _ in range(_ATTEMPTS):
+            # A DELETE can test only the UID and the resource version. The other tests are therefore checked here, and
+            # the DELETE requires the version at which they passed.
             version = None
             if tests:
                 current = await self.get(kind, name)
@@ -240,7 +249,7 @@ class KubernetesStore:
                 await self._api.request("DELETE", path, body=kubernetes_api.delete_body(uid, version))
             except ApiRejection as rejection:
                 if rejection.code != 409:
-                    raise _translated(kind, name, rejection) from None
+                    raise _store_error_for(kind, name, rejection) from None
                 # Either the UID or the version changed. Retry if the tests still pass on the new version.
                 current = await self.get(kind, name)
                 object_rules.check_tests(kind, current, uid, tests)
@@ -269,7 +278,8 @@ async def open_kubernetes_store(namespace: str | None, kubeconfig: str | None = 
     return KubernetesStore(KubernetesApi(access), namespace or access.namespace)
 
 
-def _translated(kind: str, name: str, rejection: ApiRejection) -> NotFound | Conflict | Invalid:
+def _store_error_for(kind: str, name: str, rejection: ApiRejection) -> NotFound | Conflict | Invalid:
+    """Return the `ClusterStore` error that corresponds to a rejected request for one object."""
     if rejection.code == 404:
         return NotFound(f"there is no {kind} {name}")
     if rejection.code == 409:

@@ -1,8 +1,13 @@
-"""The partitions of a slice that does not list this broker, kept as JSON (design section 4.2).
+"""Saves a broker from parsing the partitions that it has no replica of (design section 4.2).
 
-A broker of a large cluster has replicas in a small share of the slices. Parsing the others would cost time for every
-change, and the garbage collector would scan the results. The view already holds each object's JSON for the copy on disk,
-so `LazyPartitions` adds only the position of each partition in it, and the set of their leaders.
+A *slice* is one PartitionSet object, which holds some or all of the partitions of a topic. Every broker watches all
+slices, but in a large cluster it has replicas in only a few. Parsing the others would cost time for every change, and
+the garbage collector would scan the results.
+
+`read_slice` therefore leaves the partitions of such a slice as JSON, inside a `LazyPartitions`. This needs little
+memory, because the broker already keeps each slice's JSON for its copy on disk. The price is that every access parses
+the partition again. Code that scans all slices can use `may_list`, `may_be_reassigning` and `leaders_of`, which parse
+nothing.
 """
 
 from __future__ import annotations
@@ -25,23 +30,28 @@ _PARTITIONS_PER_STEP: Final = 250
 
 
 class LazyPartitions(Sequence[PartitionState]):
-    """A sequence that parses a partition whenever it is read, and keeps no result. No partition lists `absent_broker`."""
+    """A sequence that parses a partition whenever it is read, and keeps no result.
+
+    `absent_broker` is the id of a broker that is neither a replica nor a reassignment target of any of the partitions.
+    """
 
     __slots__ = ("_encoded", "_starts", "absent_broker", "is_usual", "leaders")
 
     def __init__(self, encoded: bytes, partitions: Sequence[Any], absent_broker: int) -> None:
         """Index `encoded`, the compact JSON of an object that contains `partitions`. Raises `MALFORMED`."""
         unusual = [row for row in partitions if not _is_usual(row)]
-        # Parse these now, so that the view keeps the last valid version of a malformed slice and no reader fails.
+        # Parse the unusual partitions once and discard the results. If one is malformed, the error is raised now, when
+        # the cache can still keep the slice's last valid version, and not later in some reader.
         for row in unusual:
             PartitionState.from_object(row)
         self.is_usual = not unusual
-        """Whether no partition has a reassignment, an ELR or any other optional field."""
+        """Whether no partition has a reassignment, eligible leader replicas (ELR) or any other optional field."""
         self.leaders: frozenset[int] = frozenset(row.get("leader", NO_LEADER) for row in partitions)
         encoded_rows = list(map(orjson.dumps, partitions))
         first_start = encoded.index(b",".join(encoded_rows))
         self._encoded = encoded
-        # Each partition ends one byte, its comma, before the start of the next.
+        # The offset of each partition in `encoded`, and one more for the end of the last. A partition ends one byte
+        # before the next offset, because a comma separates them.
         self._starts = array("I", accumulate((len(row) + 1 for row in encoded_rows), initial=first_start))
         self.absent_broker = absent_broker
 
@@ -70,7 +80,8 @@ class LazyPartitions(Sequence[PartitionState]):
         return hash(tuple(self))
 
     def _parse(self, position: int) -> PartitionState:
-        # A scan would otherwise fill the caches with young objects, which the garbage collector examines in one pause.
+        # `is_temporary` keeps the result out of the parser's caches. A scan of all slices would otherwise fill those
+        # caches with new objects, which the garbage collector examines in one long pause.
         row = orjson.loads(self._encoded[self._starts[position] : self._starts[position + 1] - 1])
         return PartitionState.from_object(row, is_temporary=True)
 

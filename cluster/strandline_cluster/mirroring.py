@@ -22,17 +22,20 @@ MIRROR_SETTINGS: Final[tuple[str, ...]] = (MIRROR_SOURCE, MIRROR_PROMOTED)
 SOURCE_PATTERN: Final = "[A-Za-z0-9_.:=+-]{1,128}/[A-Za-z0-9_-]{22}"
 """A `mirror.source`: the source's cluster id, a slash, and the source's topic id as Kafka's tools print it."""
 CUT_OVER_GROUP: Final = "cut-over"
-"""Has the offsets at which topics were promoted. A copy back to the source starts there."""
+"""The group whose committed offsets mark where each topic was promoted. A copy back to the source starts there."""
 PROMOTIONS_GROUP: Final = "cut-over.state"
-"""Has requests for promotions, and the last checkpoint of each promoted partition."""
+"""The group whose committed offsets store the requests to promote, and each promoted partition's last checkpoint."""
 ACLS_OF_USERS: Final = "strandline.io/users"
 ACLS_OF_CLIENTS: Final = "strandline.io/clients"
-"""Principal filters of DescribeAcls that select ACLs by their source. Unlike every principal, they have no colon."""
+"""Special principal filters for DescribeAcls, which select the ACLs that Users declare or that Kafka clients created.
+
+They cannot be mistaken for a real principal, which always contains a colon.
+"""
 _CHECKPOINT_SUFFIX: Final = ".mirror"
 
 
 def checkpoint_group(topic: str) -> str:
-    """Return the group that has a topic's checkpoints."""
+    """Return the group whose committed offsets are a topic's checkpoints, which record how far the copier has come."""
     return topic + _CHECKPOINT_SUFFIX
 
 
@@ -52,7 +55,7 @@ def mirror_source(cluster_id: str, topic_id: str) -> str:
 
 
 def is_following(config: Mapping[str, str]) -> bool:
-    """Return whether a topic with this validated config is a mirror's target and not promoted."""
+    """Return whether a topic with this validated config still follows its source, and so rejects producers."""
     return bool(config.get(MIRROR_SOURCE)) and config.get(MIRROR_PROMOTED) != "true"
 
 

@@ -1,8 +1,13 @@
 """The API server's rules for storing objects, as pure functions.
 
-Embedded stores apply these rules so that they behave like Kubernetes: server-set metadata, generations, the status
-subresource, finalizers and the size limit. The Kubernetes store runs the same checks before it sends a request, so both
-reject the same input with the same message. Callers of a store do not need this module.
+Stores that run without Kubernetes, such as `SqliteStore`, apply these rules so that they behave like the API server. The
+rules cover server-set metadata, generations, the status subresource, finalizers and the size limit.
+
+For each write, a store calls the function that returns the object to save: `created`, `patched` or
+`marked_for_deletion`. The store then assigns the resource version itself, and removes an object that `is_finished`.
+
+The Kubernetes store runs the `check_` functions too, so all stores reject the same input with the same message. Callers
+of a store do not need this module.
 """
 
 from __future__ import annotations
@@ -102,6 +107,7 @@ def created(kind: str, obj: Object, *, uid: str, now: str, validator: Validator 
     if info.generation:
         metadata["generation"] = 1
     if info.status:
+        # A kind with a status subresource gets its status only through that subresource, never on creation.
         result.pop("status", None)
     if kind == LEASE:
         # Lease is a built-in kind, so the API server always serializes its `spec`.
@@ -212,6 +218,7 @@ def _check_envelope(kind: str, obj: Object) -> None:
 
 
 def _check_metadata_change(old: dict[str, Any], new: dict[str, Any]) -> None:
+    """Raise Invalid if a patch changes metadata that only the store may set, or adds a finalizer during a deletion."""
     for field in _SERVER_FIELDS:
         if old.get(field) != new.get(field):
             raise Invalid(f"metadata.{field} can only be set by the store")

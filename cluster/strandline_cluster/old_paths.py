@@ -1,7 +1,10 @@
-"""Keeps the released import paths of modules that have moved.
+"""Keeps the import paths of earlier releases working for modules that have since moved.
 
-An old path gives the same module object as the new path, and loads it only on demand. The packages that held the modules
-call `install`. Strandline's own code uses only the new paths, which mypy enforces.
+For example, `import strandline_broker.cluster.model` gives the module `strandline_cluster.model`. Both paths give the
+same module object, so classes and module state are not duplicated. A module is loaded only when it is imported.
+
+The packages that used to hold the modules call `install`, which adds an import hook. Strandline's own code uses only the
+new paths, which mypy enforces.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Final
 
+# The modules that moved from the broker's package to this one and kept their names.
 _CONTRACT_MODULES: Final = (
     "backoff",
     "broker_config",
@@ -66,16 +70,19 @@ class _OldPaths(Loader):
     """An entry of `sys.meta_path` that resolves an old path to the moved module."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec that carries the new path of `name`, or None to leave the import to Python's other finders."""
         package, _, module = name.rpartition(".")
         new_name = MOVED.get(name)
         if new_name is None and package in MOVED:
+            # The module is not listed itself, but it moved together with its package.
             new_name = f"{MOVED[package]}.{module}"
         if new_name is None or find_spec(new_name) is None:
             return None
         return ModuleSpec(name, self, loader_state=new_name)
 
     def exec_module(self, module: ModuleType) -> None:
-        # An import returns the entry of `sys.modules`, so the empty `module` is discarded.
+        # Python has created the empty `module` for the old path. An import returns whatever `sys.modules` has after this
+        # call, so replacing that entry makes the import return the moved module.
         assert module.__spec__ is not None
         sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
 

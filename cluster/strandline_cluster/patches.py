@@ -1,5 +1,12 @@
 """Builds the conditional patches for PartitionSets, and sets annotations on the ClusterState.
 
+Brokers and the operator write to the same objects without locks. Each write is therefore a JSON patch with *tests*: the
+store applies the operations only if the tested fields still have the values that the writer saw. Otherwise the store
+raises Conflict, and the writer reads the object and decides again.
+
+A PartitionSet has two kinds of counters for these tests. Each partition's `partitionEpoch` rises when that partition
+changes, and `topicEpoch` rises when the config, the deletion state or the number of partitions changes.
+
 Every PartitionSet patch is built here, so that each write tests the state on which it was decided. Pass the result to
 `ClusterStore.patch_if(PARTITION_SET, ps.name, uid=ps.uid, tests=..., operations=...)`. The store tests the UID itself.
 """
@@ -28,16 +35,18 @@ class Patch(NamedTuple):
     operations: list[Operation]
 
 
-# When a broker dies, thousands of partitions get one of a few states. Sharing is safe because stores never modify a patch.
+# When a broker dies, thousands of partitions get one of a few states, so the conversion to JSON values is cached.
+# Patches can share the cached values because stores never modify a patch.
 _stored_form = lru_cache(maxsize=256)(PartitionState.to_object)
 
 
 def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState]) -> Patch:
     """Return the patch that replaces the given partitions of `ps`, keyed by partition number.
 
-    The patch tests the `partitionEpoch` of each replaced partition, so writers of different partitions never conflict. It
-    also tests `topicEpoch`, because the new ELR depends on `min.insync.replicas` and must not be stored after that setting
-    changed. Raises ValueError if a new state does not have a higher partition epoch.
+    The patch tests the `partitionEpoch` of each replaced partition, so writers of different partitions never conflict.
+    It also tests `topicEpoch`, because a partition's eligible leader replicas (ELR) are computed from
+    `min.insync.replicas`, and must not be stored after that setting has changed. Raises ValueError if a new state does
+    not have a higher partition epoch.
     """
     tests: list[Test] = [("/spec/topicEpoch", ps.topic_epoch)]
     operations: list[Operation] = []

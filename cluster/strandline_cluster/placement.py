@@ -5,7 +5,8 @@ first in-sync replica, so the second replica is the leader's *successor*. Each b
 brokers, so that they share its load if it fails. The functions are pure and deterministic, so two concurrent controllers
 choose the same placement.
 
-In a large cluster, all of this happens within one group of brokers for each slice (`broker_groups`).
+A *slice* is one PartitionSet object, which holds up to `SLICE_SIZE` partitions of a topic. A large cluster divides its
+brokers into groups (`broker_groups`), and places all replicas of a slice within one group.
 
 Users can place new partitions themselves, like Kafka's manual assignment, with an annotation on the Topic:
 
@@ -88,9 +89,11 @@ class Domains:
 
 @dataclass(slots=True)
 class Load:
-    """The number of replicas and of preferred leaderships (first replicas) on each broker.
+    """How much each broker already has to do, so that new partitions go to the least loaded brokers.
 
-    `successions` counts partitions by their first two replicas.
+    `replicas` counts the replicas on each broker. `leaders` counts the partitions in which a broker is the preferred
+    leader, which is the first replica. `successions` counts partitions by their first two replicas: a count of 5 for
+    `(1, 2)` means that broker 2 takes over five leaderships if broker 1 fails.
     """
 
     replicas: Counter[int] = field(default_factory=Counter)
@@ -105,7 +108,11 @@ class Load:
         return load
 
     def replace(self, old: Iterable[PartitionSet], new: Iterable[PartitionSet]) -> None:
-        """Subtract the `old` slices and add the `new` ones. Most changes move no replica and cancel out."""
+        """Subtract the `old` slices and add the `new` ones.
+
+        Most changes of a slice move no replica. The net difference is therefore computed first, and only replica lists
+        with a difference update the counters.
+        """
         differences: dict[tuple[int, ...], int] = {}
         for parts, sign in ((old, -1), (new, 1)):
             for part in parts:
@@ -150,10 +157,12 @@ def assign(
 ) -> list[PartitionState]:
     """Return the states of new partitions, each with replicas, a leader and all live replicas in the ISR.
 
-    A full ISR is correct only for partitions that never had a record. A broker with an empty incarnation gets replicas but
-    is treated as dead. `first_leader_epoch` must exceed every epoch that this topic id ever had, in the bucket or on a
-    broker. `recovering` means that the records are in the bucket. Raises NotEnoughBrokers, also if a partition has no live
-    replica.
+    A full ISR is correct only for partitions that never had a record. A broker whose `incarnation` is empty has no
+    running process. It gets replicas, but neither leads nor joins the ISR.
+
+    `load` and `near` are as for `assign_replicas`. `first_leader_epoch` must exceed every epoch that this topic id ever
+    had, in the bucket or on a broker. `recovering` marks partitions whose records are in the bucket. Raises
+    NotEnoughBrokers, also if a partition has no live replica.
     """
     by_id = {broker.broker_id: broker for broker in brokers}
     placements = assign_replicas(partition_count, replication_factor, brokers, load=load, near=near)
@@ -173,6 +182,7 @@ def new_partition(
     alive = [broker_id for broker_id in replicas if broker_id in brokers and brokers[broker_id].incarnation]
     if not alive:
         raise NotEnoughBrokers(f"none of the brokers {list(replicas)} is alive")
+    # Prefer a leader that is not draining, because a draining broker is giving up its leaderships.
     leader = next((broker_id for broker_id in alive if not brokers[broker_id].draining), alive[0])
     assert leader != NO_LEADER
     return PartitionState(
@@ -215,6 +225,7 @@ def assign_replicas(
     while len(placements) < partition_count:
         group = _group_or_all(brokers, replication_factor, domains, running_load, near)
         count = min(SLICE_SIZE, partition_count - len(placements))
+        # `_assign_among` modifies the load that it gets, so it gets a copy, and the final placements are counted below.
         assigned = _assign_among(group, count, replication_factor, domains, running_load.copy())
         placements += assigned
         for replicas in assigned:
@@ -236,7 +247,11 @@ def _group_or_all(
 
 
 def _crowding(broker_ids: Sequence[int], factor: int, domains: Domains) -> list[tuple[int, int]]:
-    """Return the `Domains.sharing` of each replica of one partition that is spread over these brokers."""
+    """Measure how well these brokers can separate the replicas of one partition. A smaller result is better.
+
+    The function places `factor` replicas as far apart as it can. For each replica, the result has the number of earlier
+    replicas on the same node and in the same rack. `[(0, 0), (0, 0), (0, 1)]` means that only the third shares a rack.
+    """
     chosen: list[int] = []
     crowding = []
     for _ in range(factor):

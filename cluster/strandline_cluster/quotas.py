@@ -1,4 +1,14 @@
-"""A client quota as the cluster stores it: the clients that it applies to, and its limits. Pure."""
+"""A client quota as the cluster stores it: the clients that it applies to, and its limits. Does no I/O.
+
+As in Kafka, a quota applies to an *entity*, which is a user, a client id, or a combination of both. Each part of an
+entity is a name, `DEFAULT`, or None:
+
+    Entity("alice", None)       all clients of the user alice together
+    Entity("alice", "billing")  only her clients with the client id "billing"
+    Entity(DEFAULT, None)       each user that has no quota of its own
+
+The stored form is a JSON object such as `{"user": "alice", "producerByteRate": 1048576}`.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +30,7 @@ class Limit(StrEnum):
     MUTATION = "controller_mutation_rate"
 
 
+# The JSON field that stores each limit.
 _FIELDS: Final = {
     Limit.PRODUCE: "producerByteRate",
     Limit.FETCH: "consumerByteRate",
@@ -48,7 +59,9 @@ class Quota(NamedTuple):
     @classmethod
     def from_object(cls, obj: Mapping[str, Any]) -> Quota:
         """Parse the JSON form. Raises KeyError, TypeError or ValueError."""
-        limits = {limit: _limit(obj[name]) for limit, name in _FIELDS.items() if obj.get(name) is not None}
+        limits = {
+            limit: _parse_limit(obj[name]) for limit, name in _FIELDS.items() if obj.get(name) is not None
+        }
         return cls(Entity(obj.get("user"), obj.get("clientId")), limits)
 
     def to_object(self) -> dict[str, Any]:
@@ -56,7 +69,7 @@ class Quota(NamedTuple):
         names = {"user": self.entity.user, "clientId": self.entity.client_id}
         return {
             **{key: name for key, name in names.items() if name is not None},
-            **{_FIELDS[limit]: _plain(value) for limit, value in sorted(self.limits.items())},
+            **{_FIELDS[limit]: _int_if_whole(value) for limit, value in sorted(self.limits.items())},
         }
 
 
@@ -66,11 +79,11 @@ def _label(name: str | None) -> str:
     return "<default>" if name == DEFAULT else name
 
 
-def _limit(value: object) -> float:
+def _parse_limit(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
         raise ValueError(f"a quota is a positive number, not {value!r}")
     return float(value)
 
 
-def _plain(value: float) -> int | float:
+def _int_if_whole(value: float) -> int | float:
     return int(value) if value.is_integer() else value

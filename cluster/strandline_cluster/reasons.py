@@ -2,6 +2,11 @@
 
 Every object has three *summary conditions*, which kubectl, Flux and Argo CD read: `Ready`, `Reconciling` and `Stalled`.
 The operator derives them from the effects of the object's problems (design 4.1). Brokers and the console show the advice.
+
+Each member of `Reason` is one kind of problem. Besides its name, it has the advice for the user, an `Effect` on the
+summary conditions, and a `Listing` that says where the status shows it. For example, `SecretNotFound` has the effect
+`WAITING`, so the object is not `Ready` but is `Reconciling`. If the Secret is still missing after the time in
+`DEADLINES_S`, the object becomes `Stalled`.
 """
 
 from __future__ import annotations
@@ -25,13 +30,14 @@ class Progress(Enum):
     """Which of `Reconciling` and `Stalled` a problem makes True."""
 
     RECONCILING = auto()
+    """The problem is expected to end without a user's action."""
     STALLED = auto()
     """A user must act."""
     NEITHER = auto()
 
 
 class Effect(Enum):
-    """What a problem does to the summary conditions."""
+    """What a problem does to the summary conditions. Each member combines one `Readiness` with one `Progress`."""
 
     WAITING = Readiness.FALSE, Progress.RECONCILING
     BLOCKED = Readiness.FALSE, Progress.STALLED
@@ -53,7 +59,10 @@ class Effect(Enum):
 
     @property
     def stalled(self) -> Effect:
-        """The effect of the same problem after its deadline. `Ready` stays True only if it was True."""
+        """The effect that replaces this one when the problem outlasts its time in `DEADLINES_S`.
+
+        `Stalled` becomes True. An Unknown `Ready` becomes False, and any other `Ready` is unchanged.
+        """
         if self.readiness in (Readiness.FALSE, Readiness.UNKNOWN):
             return Effect.BLOCKED
         return Effect.CHANGE_BLOCKED if self.readiness is Readiness.TRUE else Effect.NEEDS_ACTION
@@ -74,7 +83,7 @@ class Reason(StrEnum):
     """The reasons of conditions. Programs may rely on these values."""
 
     advice: str
-    """The next step for a problem that names none of its own."""
+    """What the user should do next. It is shown unless the individual problem comes with advice of its own."""
     effect: Effect
     """The usual effect. A problem may state another, for example if the brokers keep serving."""
     listing: Listing
@@ -538,4 +547,4 @@ ADVICE: Final = {reason.value: reason.advice for reason in Reason if reason.advi
 ADVICE_AFTER_VOLUME_LOSS: Final = "Produce the records again if their source has them, and check the disk."
 """Replaces the advice of `RecordsLost`, which is about the bucket."""
 POSITIVE: Final = ("TieringReachable", "TieringProtected")
-"""Conditions that are False when there is a problem. All others are True in that case."""
+"""The condition types that are True when all is well. Other problem conditions are True while their problem exists."""

@@ -1,8 +1,15 @@
-"""Questions about a recovery from an older store that brokers, the operator and the command line share. Pure.
+"""Tells brokers, the operator and the command line how far a recovery from an older store has come. Does no I/O.
 
-If the store is restored from a backup, the brokers' views are newer than the store. A broker that notices this *freezes*
-its view, and announces the frozen view in its Lease. The recovery then writes the newest view back to the store. It starts
-a new *era*, so that the announcements of earlier eras no longer apply. `model.recovery` defines the records.
+Each broker keeps a *view*, which is its own copy of the objects in the cluster store. If the store is restored from a
+backup, the views are newer than the store, and acting on the store's objects could lose data. The cluster recovers in
+these steps:
+
+1. A broker that notices the older store *freezes* its view, so that the old objects do not replace the newer ones.
+2. The broker *announces* the frozen view in its Lease, so that the views of all brokers can be compared.
+3. The newest view is written back to the store. This is the *write-back*.
+
+Each recovery starts a new *era*, which is a number in the ClusterState that only increases. An announcement carries the
+era of its view, so announcements from before the recovery no longer apply. `model.recovery` defines the records.
 """
 
 from __future__ import annotations
@@ -51,16 +58,21 @@ def named_brokers(state: ClusterState | None, leases: Mapping[int, BrokerLease])
 
 
 def next_era(state: ClusterState, leases: Mapping[int, BrokerLease], now_ms: int, *, above: int = 0) -> int:
-    """Return an era above that of the store and of every announced view.
+    """Return the era for a new recovery. It exceeds the store's era, the era of every announced view, and `above`.
 
-    The time in seconds makes it likely that the era also exceeds those of missing brokers.
+    A broker that is down may have a view with a still higher era. The result is therefore also above the current Unix
+    time in seconds, which makes it likely to exceed any era that was chosen earlier.
     """
     announced = (view.era for view in frozen_views(state, leases).values())
     return max(state.recovery.era, above, now_ms // 1000, *announced) + 1
 
 
 def is_accepted(cluster: Cluster | None, incident: str) -> bool:
-    """Return whether the Cluster's annotation `strandline.io/accept` names an incident."""
+    """Return whether the Cluster's annotation `strandline.io/accept` names an incident.
+
+    An incident is the name of one occurrence of a problem that needs a user's decision. The annotation may list several,
+    separated by commas or spaces, and case does not matter.
+    """
     text = cluster.meta.annotations.get(ANNOTATION_ACCEPT, "") if cluster is not None else ""
     return incident.lower() in text.lower().replace(",", " ").split()
 

@@ -1,7 +1,12 @@
-"""The state of a cluster's restore points, which is an annotation on ClusterState (design 7.8). Pure.
+"""The state of a cluster's restore points, which is an annotation on the ClusterState (design 7.8). Does no I/O.
 
-The writer of the cluster record changes it by compare-and-swap. Brokers read it to decide whether deletions wait, and the
-controller copies it to `Cluster.status.restorePoint`.
+A *restore point* is a state of the cluster in the bucket to which a restore can return. One broker, the *writer*, takes
+a point at a fixed interval, and updates the annotation by compare-and-swap. The controller copies the state to
+`Cluster.status.restorePoint`.
+
+Deletions in the bucket wait while the newest point may need the data, and brokers read the annotation to find out
+whether they must wait. So that deletions do not wait forever, a point that is not replaced within `lifetime_ms` is
+*withdrawn*, and then protects nothing.
 """
 
 from __future__ import annotations
@@ -13,6 +18,8 @@ from strandline_cluster.flush import parse_annotation
 from strandline_cluster.model import ClusterState
 
 MAX_UNCOVERED_TEXTS: Final = 10
+"""The maximum number of descriptions in `PointState.uncovered`."""
+# A point is withdrawn after this many intervals without a newer point, but never before `MIN_LIFETIME_MS`.
 LIFETIME_INTERVALS: Final = 3
 MIN_LIFETIME_MS: Final = 3_600_000
 
@@ -23,7 +30,7 @@ def lifetime_ms(interval_ms: int) -> int:
 
 
 class PointState(NamedTuple):
-    """The annotation. Times are Unix milliseconds."""
+    """The content of the annotation. Times are Unix milliseconds."""
 
     epoch: int = 0
     """The epoch of the last writer. A writer of a lower epoch must not change the annotation."""
@@ -57,7 +64,8 @@ class PointState(NamedTuple):
 def _parse(text: str) -> PointState:
     if not text:
         return PointState()
-    # A malformed annotation may have hidden a point, so deletions wait until the writer has replaced it.
+    # If the annotation is malformed, a point may exist that it no longer shows. To be safe, deletions then wait until
+    # the writer has replaced the annotation.
     return parse_annotation(PointState(), text, malformed=PointState(protects=True))
 
 

@@ -1,6 +1,9 @@
-"""A Cluster's `spec.bootstrap`, and the progress of its restore (design 7.7). Pure.
+"""What a Cluster asks to restore from a bucket, and how far that restore has come (design 7.7). Does no I/O.
 
-The progress is a JSON annotation on the ClusterState, in the shape of `Cluster.status.restore`.
+A new Cluster can restore the data of an earlier cluster, its *source*, before it serves any client. `BootstrapSpec` is
+the user's request, read from `spec.bootstrap`. `RestoreStatus` is the progress. It is stored as JSON in the annotation
+`ANNOTATION_RESTORE` on the ClusterState, in the shape of `Cluster.status.restore`. Brokers do not start until the status
+`is_finished`, so that clients never see a partial restore.
 """
 
 from __future__ import annotations
@@ -22,10 +25,16 @@ ANNOTATION_RESTORED_AS_OF: Final = "strandline.io/restored-as-of"
 ANNOTATION_TEMPORARY: Final = "strandline.io/temporary"
 """Set to "true" on the ClusterState of a cluster that only brings back single topics (design 7.9)."""
 ANNOTATION_ACCEPT_RETENTION: Final = "strandline.io/accept-retention"
-"""Set on a Topic or a Cluster by a user. It names the time of the restore, so a copy in Git approves no later one."""
+"""Set by a user on a Topic or a Cluster, to accept a shorter retention after a restore to an earlier time.
+
+The value must name that time, so an annotation that stays in Git does not approve the same change after another restore.
+"""
+# Values of `spec.bootstrap.fromBucket`.
 NEVER: Final = "Never"
 REQUIRED: Final = "Required"
+# The fields that identify an object storage server.
 _SERVER_FIELDS: Final = ("provider", "account", "endpointUrl")
+# The fields that a source inherits from `spec.tiering` only if both are on the same server.
 _CONNECTION_FIELDS: Final = ("endpointUrl", "region", "pathStyle", "caBundle", "credentialsSecret")
 
 
@@ -100,14 +109,19 @@ class BootstrapSpec(NamedTuple):
     """`Cluster.spec.bootstrap`. `source` has the shape of `spec.tiering`, with the inherited fields filled in."""
 
     from_bucket: str
+    """Whether to restore: `NEVER`, `REQUIRED`, or "IfPresent" to restore only if the bucket has a source."""
     cluster_id: str
+    """The id of the cluster to restore, or an empty string if the restore must find the source itself."""
     source: Mapping[str, Any] | None
+    """The bucket to restore from, or None if the spec names no separate source."""
     skip_topics: frozenset[str]
     recovery_target: RecoveryTarget
     allows_gaps: bool
+    """Whether the restore may continue although objects are missing from the bucket."""
     as_of: str
-    """The result of `canonical_time`, or an empty string for the present."""
+    """The earlier time to restore, in the form of `canonical_time`, or an empty string for the present."""
     replaces: str
+    """The id of a cluster that has already succeeded the source and that this Cluster replaces, or an empty string."""
 
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:

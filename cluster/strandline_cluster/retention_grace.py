@@ -1,15 +1,19 @@
-"""The annotations with which `Cluster.spec.retentionGracePeriod` delays a shorter retention (design 4.5). Pure.
+"""Delays a change that shortens a topic's retention, so that a user can revert a mistake (design 4.5). Does no I/O.
 
-The operator records the period on the ClusterState (`RecordedPeriod`), and each delayed change on the topic's first slice
-(`PendingChange`). Both are annotations, because an older CRD would drop a new field.
+A shorter retention deletes records permanently. If `Cluster.spec.retentionGracePeriod` is set, such a change waits for
+that period before it takes effect. Shortening the period itself waits too. This module defines the annotations that
+store the waiting changes.
 
-An *approval* lets a change skip the period. It names new values, separated by spaces:
+The operator records the period on the ClusterState (`RecordedPeriod`), and each delayed change on the topic's first
+PartitionSet (`PendingChange`). Both are annotations, because an older CRD would drop a new field.
+
+A user can skip the wait with an *approval*, which is an annotation that names the new values, separated by spaces:
 
     strandline.io/approve-retention: cleanup.policy=compact,delete retention.ms=86400000
 
-On a Topic, it applies to that topic. On the Cluster, it applies to every topic that is about to get one of the values, and
-it may also name a shorter `retentionGracePeriod`. The operator removes an approval once no change needs it, so write it
-together with the change or afterwards.
+On a Topic, an approval applies to that topic. On the Cluster, it applies to every topic that is about to get one of the
+values, and it may also name a shorter `retentionGracePeriod`. The operator removes an approval once no change needs it,
+so write it together with the change or afterwards.
 """
 
 from __future__ import annotations
@@ -86,7 +90,11 @@ class RecordedPeriod(NamedTuple):
 
 
 def grace_period_ms(objects: ClusterObjects) -> int:
-    """Return the Cluster's period, or the former one while a shorter period waits."""
+    """Return how long a shorter retention must wait, or 0 if it applies at once.
+
+    A longer period in the Cluster's spec applies immediately. After the spec shortens the period, the recorded one still
+    applies, so that a single edit cannot both remove the protection and delete records.
+    """
     declared_ms = objects.cluster.retention_grace_period_ms if objects.cluster is not None else 0
     recorded = RecordedPeriod.parse(objects.state.retention_period if objects.state is not None else "")
     return max(declared_ms, recorded.period_ms)

@@ -11,6 +11,9 @@ processes' writes by polling SQLite's change counter every few milliseconds, whi
 - `kinds`: per kind, the version of the last change (`head`), the version up to which the history was trimmed (`floor`), and
   the number of events.
 - `counter`: the last version assigned. All kinds share one sequence.
+
+`SqliteStore` is the asynchronous part. It queues each operation for a `_Worker`, which is a thread with its own
+`Engine`. A watch reads the events after its position, and then sleeps on its `_Watcher` until there may be more.
 """
 
 from __future__ import annotations
@@ -50,7 +53,8 @@ from strandline_cluster.store import (
 # The file format, stored in `PRAGMA user_version`.
 _FORMAT: Final = 1
 _PAGE_BYTES: Final = 4096
-# SQLite reuses its WAL after a checkpoint, which happens at 1,000 pages.
+# The number of pages that `reserve_space` sets aside so that writes succeed on a full disk. SQLite reuses its
+# write-ahead log (WAL) after a checkpoint, which happens at 1,000 pages, so slightly more than that is enough.
 _RESERVED_PAGES: Final = 1_200
 _RESERVE_BYTES: Final = _RESERVED_PAGES * _PAGE_BYTES
 _BUSY_TIMEOUT_MS: Final = 5_000
@@ -80,7 +84,8 @@ _SELECT_BY_TOPIC: Final = (
 _SELECT_BY_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
 
 T = TypeVar("T")
-# ClusterState grows to hundreds of kilobytes and changes with every purge. A watch that misses events lists one object.
+# The number of events kept for the ClusterState. It is small because each event holds the whole object, which grows to
+# hundreds of kilobytes. A watch that misses events recovers cheaply, because it has only one object to list.
 _CLUSTER_STATE_HISTORY: Final = 16
 _EVENTS_PER_READ: Final = 256
 # Limits on the writes that share one transaction and one fsync. The time limit keeps other processes from waiting long.
@@ -416,7 +421,12 @@ def _load(body: bytes) -> Object:
 
 
 class _Watcher:
-    """The position and wakeup event of one running watch."""
+    """The state of one running watch. `position` is the version of the last event that the watch has yielded.
+
+    `wake` means that there may be new events. The watch clears it before each read, and waits for it after it has read
+    everything. Three methods of `SqliteStore` set it: `_written` after a write of this process, `_poll` after a write of
+    another process, and `close` to end the watch. A needless wakeup costs only an empty read.
+    """
 
     __slots__ = ("kind", "position", "wake")
 
@@ -439,7 +449,7 @@ class _Worker:
     Up to `batch_size` queued operations run in one transaction, so the write rate is not limited by the fsync rate.
     """
 
-    __slots__ = ("_batch_size", "_engine", "_executor", "_is_scheduled", "_open", "_waiting")
+    __slots__ = ("_batch_size", "_engine", "_executor", "_is_work_scheduled", "_open", "_waiting")
 
     def __init__(self, open_engine: Callable[[], Engine], name: str, *, batch_size: int) -> None:
         self._open = open_engine
@@ -447,21 +457,21 @@ class _Worker:
         self._engine: Engine | None = None
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)
         self._waiting: deque[_Job] = deque()
-        self._is_scheduled = False
+        self._is_work_scheduled = False
 
     def submit(self, operation: Callable[[Engine], T]) -> asyncio.Future[T]:
         """Queue `operation` for the thread. The future raises the operation's error, or Unavailable."""
         done: Future[T] = Future()
         done.set_running_or_notify_cancel()  # A cancelled future would reject its result and stop the worker.
         self._waiting.append(_Job(operation, done))
-        if not self._is_scheduled:
-            self._is_scheduled = True
+        if not self._is_work_scheduled:
+            self._is_work_scheduled = True
             self._executor.submit(self._work)
         return asyncio.wrap_future(done)
 
     def _work(self) -> None:
         # The flag is cleared first, so an operation is either seen by this loop or schedules another call.
-        self._is_scheduled = False
+        self._is_work_scheduled = False
         while self._waiting:
             self._run_batch()
 
@@ -477,6 +487,7 @@ class _Worker:
             outcomes = [Unavailable(f"the cluster store: {error}") for _ in batch]
         except Exception as error:  # noqa: BLE001 - passed to the caller
             outcomes = [error] * len(batch)
+        # The engine returns outcomes only for the operations that it ran. The others return to the front of the queue.
         postponed = batch[len(outcomes) :]
         self._waiting.extendleft(reversed(postponed))
         for job, outcome in zip(batch, outcomes, strict=False):
@@ -677,6 +688,7 @@ class SqliteStore:
                 watcher.wake.set()
 
     def _start_polling(self) -> None:
+        """Schedule a check for writes of other processes, unless one is scheduled or the store is in memory or closed."""
         if self._is_file and self._poll_timer is None and not self._closed:
             factor = _IDLE_POLL_FACTOR if self._idle_polls > _IDLE_POLLS_BEFORE_SLOWDOWN else 1
             self._poll_timer = asyncio.get_running_loop().call_later(

@@ -14,7 +14,7 @@ from tests.harness.net.certificates import Authority
 
 from strandline_broker.authentication.token_issuer import _trust
 from strandline_broker.net.tls import TlsConfig, server_context
-from strandline_cluster.kubernetes_access import _tls
+from strandline_cluster.kubernetes_access import _tls_context
 from strandline_tiered.stores.object_store import ObjectStoreError
 from strandline_tiered.stores.s3_client import S3Config
 from strandline_tiered.stores.s3_store import S3Store
@@ -70,7 +70,7 @@ def test_listener(issued, is_trusted: bool, tmp_path: Path) -> None:
 
 def test_kubernetes_api(issued, is_trusted: bool, tmp_path: Path) -> None:
     ca_file, leaf = issued
-    client = _tls(tmp_path, {"certificate-authority": str(ca_file)}, {})
+    client = _tls_context(tmp_path, {"certificate-authority": str(ca_file)}, {})
     assert idle_clock.run(is_served(leaf, client)) == is_trusted
 
 
