@@ -1,7 +1,17 @@
-"""The interface of all SASL mechanisms: each client token produces one of four outcomes.
+"""The interface between a connection's SASL session (`security.session`) and the individual SASL mechanisms.
 
-An exchange is a pure state machine for one authentication. It receives the client's tokens until it returns `Success` or
-`Failure`, and must not be used after that. No outcome includes a secret in its `repr`.
+In SASL, the client and the broker send each other opaque byte strings, called *tokens*, until the client has
+authenticated or failed. An *exchange* is the broker's side of one such conversation. The session passes each client
+token to `Exchange.step`, which returns one of four outcomes:
+
+| outcome | what the caller does |
+|---|---|
+| `Challenge` | sends a token, and waits for the client's next one |
+| `Success` | sends the final token, and serves the client |
+| `Failure` | reports the error, and closes the connection |
+| `Check` | runs a slow computation in a thread, which yields `Success` or `Failure` |
+
+An exchange does no I/O, and must not be used after its final outcome. No outcome includes a secret in its `repr`.
 
 Source: RFC 4422.
 """

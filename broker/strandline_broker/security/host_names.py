@@ -1,4 +1,8 @@
-"""Decides whether a server certificate is valid for a host, as Kafka's clients do. Pure.
+"""Decides whether a server certificate is valid for a host name or an IP address, as Kafka's clients do.
+
+`server.certificate_watch` uses this to warn of a listener whose clients would reject its certificate. An IP address
+must be among the certificate's subject alternative names. A host name may also match a wildcard, which never spans a
+dot: `*.example.com` matches `a.example.com`, but not `a.b.example.com`. This module does no I/O.
 
 Source: RFC 6125, section 6.4.
 """

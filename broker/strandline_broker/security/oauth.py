@@ -41,11 +41,13 @@ logger = logging.getLogger(__name__)
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 """Asymmetric algorithms only, so that a party which can verify tokens cannot forge them."""
 MAX_TOKEN_BYTES: Final = 16 << 10
+# Only this many entries of the issuer's key set are read.
 MAX_KEYS: Final = 100
 MAX_NAME_BYTES: Final = 512
 CLOCK_SKEW_S: Final = 30
 """How far the clocks of the issuer and the broker may differ."""
 ENDPOINT_PATH: Final = "/token"
+# The grant type with which a client posts a token to the token endpoint (RFC 7523).
 JWT_BEARER: Final = "urn:ietf:params:oauth:grant-type:jwt-bearer"
 _TIMESTAMP_LIMIT: Final = 1 << 53
 """A float represents every integer below this limit exactly."""
@@ -72,7 +74,11 @@ class Identity(NamedTuple):
 
 
 def parse_keys(document: object) -> dict[str, jwt.PyJWK]:
-    """Return the signing keys of a JWK set by key id, skipping unsupported keys. Raises ValueError."""
+    """Return the keys that can verify signatures, by key id. `document` is the issuer's JWK set, parsed from JSON.
+
+    Symmetric keys, keys for other uses and keys that cannot be parsed are skipped. Raises ValueError if the document is
+    not a JWK set, or if no key remains.
+    """
     entries = document.get("keys") if isinstance(document, Mapping) else None
     if not isinstance(entries, list):
         raise ValueError("not a JWK set: it has no list of keys")
@@ -194,7 +200,10 @@ def _timestamp(claims: Mapping[str, Any], name: str) -> float | None:
 
 
 class OAuthExchange:
-    """See `exchange.Exchange`. `now` returns seconds since the epoch."""
+    """The broker's side of one OAUTHBEARER authentication (`exchange.Exchange`).
+
+    `now` returns seconds since the epoch, with which the token's validity period is compared.
+    """
 
     __slots__ = ("_now", "_verifier")
 

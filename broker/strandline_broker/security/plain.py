@@ -4,8 +4,9 @@
 
 `authcid` is the user's name. `authzid`, the authorization id, is the user to act as; it must be empty or the same name.
 
-Passwords are verified against SCRAM keys. That needs a key derivation, so the outcome is a `Check`. An unknown name runs
-the same derivation, so that timing does not reveal which users exist.
+The broker verifies passwords with the keys that SCRAM derives from them. It derives the keys again from the client's
+password and compares them. That is too slow for the event loop, so `step` returns a `Check`, which the caller runs in a
+thread. An unknown name runs the same derivation, so that timing does not reveal which users exist.
 
 Source: RFC 4616; Kafka's `PlainSaslServer`, whose error messages are reused.
 """
@@ -31,7 +32,7 @@ _MAX_TOKEN_BYTES = 2 * MAX_NAME_BYTES + MAX_PASSWORD_BYTES + 2
 
 
 class PlainExchange:
-    """See `exchange.Exchange`."""
+    """The broker's side of one PLAIN authentication (`exchange.Exchange`), which takes a single client message."""
 
     __slots__ = ("_users",)
 
@@ -62,6 +63,8 @@ class PlainExchange:
 
 
 def _password_check(user: FoundUser, password: str) -> Check:
+    """Return the slow part of the authentication, which verifies the password, as a job for a thread."""
+
     def run() -> Success | Failure:
         # Verify the password before looking at `known`, so that an unknown name takes as long as a wrong password.
         is_correct = any(user.credential.verifies(form) for form in _forms_of(password))

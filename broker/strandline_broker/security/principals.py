@@ -1,4 +1,8 @@
-r"""The principal of a client certificate, and the other spellings by which ACLs and quotas may name it. Pure.
+r"""Derives a client's principal from its TLS certificate. This module does no I/O.
+
+The *principal* is the name by which ACLs and quotas refer to a client, such as `User:CN=alice`. It is built from the
+certificate's subject, but programs write the same subject in different ways. Each such way is called a *spelling* here,
+and a rule applies to the client if it uses one of the accepted spellings.
 
 Kafka's principal is the subject as Java's `X500Principal.getName()` writes it (RFC 2253). Attributes without a keyword
 in that RFC appear as OID and hex, and `=` and `#` are escaped:
@@ -42,7 +46,11 @@ _LONG_LENGTH: Final = 0x80
 
 
 class CertificatePrincipal(str):
-    """A principal in Java's spelling. `spellings` match in every rule; `deny_spellings` are a superset for Deny rules."""
+    """A principal in Java's spelling, which also carries its other spellings and can be used as a plain string.
+
+    `spellings` holds the names that match in every rule. `deny_spellings` holds the same names, and also the one that
+    Java may have decoded wrongly. That name could belong to another subject, so it may deny access but never grant it.
+    """
 
     __slots__ = ("deny_spellings", "spellings")
 
@@ -61,9 +69,10 @@ def deny_spellings(principal: str) -> tuple[str, ...]:
 
 
 def principal_of(certificate: bytes, described: Mapping[str, Any] | None) -> str:
-    """Return the principal of a DER certificate, which `ssl` describes as `described` if it has verified it.
+    """Return the principal of a client that has presented the DER-encoded `certificate`.
 
-    Raises ValueError if the subject is malformed.
+    `described` is the same certificate as the `ssl` module reports it. It is empty or None unless `ssl` has verified
+    the certificate, and the client is then anonymous. Raises ValueError if the subject is malformed.
     """
     if not described:
         return ANONYMOUS

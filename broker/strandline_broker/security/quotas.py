@@ -7,12 +7,14 @@ A quota applies to a user, a client id, both, or a default. For each limit, the 
     3  user                             7  client id
     4  default user, client id          8  default client id
 
-The entity determines which clients share a quota. All clients of a user share a user quota (3, 6), and all clients with one
-client id share a client id quota (7, 8). A default is not a shared pool; it applies to each user or client id separately.
+The user or client id on which a quota is set is its *entity*, and determines which clients share the quota. All clients of
+a user share a user quota (3, 6), and all clients with one client id share a client id quota (7, 8). A default is not a
+shared pool; it applies to each user or client id separately.
 
-Usage is measured over a window of ten full seconds plus the current one. A client that exceeds its quota is not rejected,
-but delayed until its average is back at the limit. At 1 MB/s, an initial burst of 12 MB causes a delay of 2 s. The meter
-records the end of that pause, so that a client cannot escape it by reconnecting.
+A `Meter` measures the usage of the clients that share a quota, over a window of ten full seconds plus the current one.
+A client that exceeds its quota is not rejected, but delayed until its average is back at the limit. At 1 MB/s, an
+initial burst of 12 MB causes a delay of 2 s. The meter records the end of that pause, so that a client cannot escape it by
+reconnecting.
 
 Fetched bytes are admitted before they are sent. A response that would exceed the quota is withheld and not counted.
 
@@ -94,7 +96,10 @@ class Meter:
         return True, self.use(amount, now)
 
     def wait_s(self, amount: float, now: float) -> float:
-        """Return the pause before `admit` may count `amount`, or 0."""
+        """Return how many seconds the client must wait before `admit` accepts `amount`, or 0 if it would accept it now.
+
+        This records no usage.
+        """
         if now < self.paused_until:
             return self.paused_until - now
         excess_s = self._excess_s(amount, now)
@@ -128,7 +133,10 @@ class Meter:
 
 
 class MeterPair:
-    """A client's own meter and its tenant's. Both count all usage, and the longer pause applies."""
+    """Applies two quotas to one client: its own, and the one that all clients of its tenant share.
+
+    The pair is used like a single `Meter`. Both meters count all usage, and the longer pause applies.
+    """
 
     __slots__ = ("_own", "_shared", "entity")
 
@@ -182,10 +190,13 @@ class Bucket:
         self.paused_until = 0.0
 
     def take(self, amount: float, now: float, *, strict: bool) -> float:
-        """Take `amount` tokens, and return the client's pause in seconds.
+        """Take `amount` tokens, one for each partition, and return the client's pause in seconds.
 
-        A `strict` request either gets its tokens or a pause. It gets the tokens unless the bucket is already overdrawn.
-        Any other request always gets its tokens, and also a pause if the bucket is then overdrawn.
+        With `strict`, the result is a decision. A pause of 0 means that the tokens were taken, even if that overdraws
+        the bucket. Any other pause means that the bucket was already overdrawn, so no tokens were taken and the caller
+        must reject the request.
+
+        Without `strict`, the tokens are always taken, and the pause is the time until the balance is back at zero.
         """
         capacity = self.limit * (WHOLE_SECONDS + 1)
         refill = (now - self._filled_at) * self.limit

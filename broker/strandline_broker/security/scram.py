@@ -53,6 +53,7 @@ MAX_TOKEN_BYTES: Final = 4096
 _MIN_SALT_BYTES: Final = 8
 NONCE_CHARACTERS: Final = 32
 _NONCE_ALPHABET: Final = string.ascii_letters + string.digits
+# The header of a client that uses no channel binding and names no authorization id.
 _CLIENT_HEADER: Final = "n,,"
 _SERVER_EXTENSIONS: Final = r"(?:,[A-Za-z]+=[^\x00,]+)*"
 _SERVER_FIRST: Final = re.compile(
@@ -77,7 +78,10 @@ _CLIENT_FINAL: Final = re.compile(
 
 
 class ScramExchange:
-    """See `exchange.Exchange`. `rng` generates the server's nonce."""
+    """The broker's side of one SCRAM authentication (`exchange.Exchange`). `rng` generates the server's nonce.
+
+    The client's first message yields a challenge, and its final message yields success or failure.
+    """
 
     __slots__ = ("_claimed_user", "_first_messages", "_header", "_mechanism", "_nonce", "_rng", "_users")
 
@@ -120,7 +124,9 @@ class ScramExchange:
             return Failure("the authorization id differs from the user name", _OTHER_IDENTITY)
         user = self._users.find(name, self._mechanism)
         if ",tokenauth=true" in match["extensions"]:
-            user = user._replace(known=False)  # a delegation token's id, not a user's name
+            # The name is the id of a delegation token, which is not supported. Treat it like an unknown user, even if a
+            # user has the same name.
+            user = user._replace(known=False)
         self._claimed_user = user
         self._header = match["header"]
         self._nonce = match["nonce"] + "".join(self._rng.choices(_NONCE_ALPHABET, k=NONCE_CHARACTERS))
@@ -147,6 +153,7 @@ class ScramExchange:
             credential = user.former
             is_correct = _proves(self._mechanism, credential, signed, match["proof"])
         signature = self._mechanism.hmac(credential.server_key, signed)
+        # `known` is tested only now, so that an unknown user takes the same steps as a wrong password.
         if not (is_correct and user.known):
             return Failure(user.failure_reason(), name=user.name if user.known else None)
         return Success(user.name, b"v=" + base64.b64encode(signature))
@@ -280,6 +287,7 @@ class ScramClient:
 
 
 def _checked_text(token: bytes) -> str:
+    """Decode a message from the server. Raises ScramRejected if it is too long or not ASCII."""
     if len(token) > MAX_TOKEN_BYTES:
         raise ScramRejected(f"a message of {len(token)} bytes")
     try:

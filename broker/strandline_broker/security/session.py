@@ -1,5 +1,10 @@
 """The SASL state machine of one connection, including re-authentication.
 
+A client first names its mechanism in a SaslHandshake request. It then sends *tokens*, the opaque messages of that
+mechanism, which an `Exchange` evaluates. `SaslSession` enforces this order and tells the caller what to respond. A
+session can have a limited lifetime, and the client must then authenticate again on the same connection before it
+expires.
+
     NEW ----------handshake v1----------> TOKENS ------success------> AUTHENTICATED
      |                                      ^                          |
      |                                      +---handshake (KIP-368)----+   only if the session expires
@@ -108,7 +113,9 @@ class SaslSession:
         self._new_exchange = new_exchange
         self._max_reauth_ms = max_reauth_ms
         self._mechanism = ""
+        # The authentication in progress. None before the handshake and after the final outcome.
         self._exchange: Exchange | None = None
+        # Infinite before the first authentication, and for a session that never expires.
         self._expires_at = math.inf
         self._reauthentication_began = float("-inf")
         self.state = SessionState.NEW
@@ -185,7 +192,10 @@ class SaslSession:
                 return self.checked(outcome, now=now)
 
     def checked(self, outcome: Success | Failure, *, now: float) -> TokenResult:
-        """Process the final outcome of an exchange."""
+        """Complete the authentication with the final outcome of its exchange, and return the response to the client.
+
+        A re-authentication fails if it names another user than the one that the connection already has.
+        """
         self._exchange = None
         if isinstance(outcome, Failure):
             return self._fail(outcome)
@@ -224,7 +234,10 @@ def _reported_lifetime_ms(lifetime_s: float) -> int:
 
 
 class _FailingExchange:
-    """An exchange that fails at its first token."""
+    """An exchange that fails at its first token, with a given message.
+
+    A handshake response has no field for a message, so this class postpones a failure until the client can be told why.
+    """
 
     __slots__ = ("_message",)
 

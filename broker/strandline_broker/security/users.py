@@ -88,10 +88,12 @@ MECHANISM_NUMBERS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 MAX_FILE_BYTES: Final = 16 * 1024 * 1024
 MAX_NAME_BYTES: Final = 255
 MAX_PASSWORD_BYTES: Final = 1024
+# The shortest `salt_secret` that is accepted, and the length of a generated one.
 MIN_SECRET_BYTES: Final = 16
 SECRET_BYTES: Final = 32
 _PASSWORD: Final = "password"  # noqa: S105 - the name of a key
 _SECRET: Final = "salt_secret"  # noqa: S105 - the name of a key
+# The name with which brokers authenticate to each other.
 BROKER_USER: Final = "__broker"
 
 
@@ -122,7 +124,11 @@ class ScramMechanism(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ScramCredential:
-    """The stored credential of one user for one mechanism."""
+    """The stored credential of one user for one mechanism (RFC 5802, section 3).
+
+    Both keys are derived from the password with `salt` and `iterations`. The broker checks the client's proof against
+    `stored_key`, and signs its own final message with `server_key` to show that it has the credential.
+    """
 
     mechanism: ScramMechanism
     salt: bytes = field(repr=False)
@@ -269,6 +275,7 @@ class Users:
         clear_passwords: int = 0,
     ) -> None:
         self._credentials = credentials
+        # The secret from which the fake credentials of unknown names are derived.
         self._secret = secret
         self.clear_passwords = clear_passwords
         """Number of users that have a clear-text password in the file."""
@@ -302,7 +309,12 @@ class Users:
         return Users({**self._credentials, **others._credentials}, self._secret, self.clear_passwords)
 
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:
-        """Return the credential for a name and mechanism, which is fake if the user has none."""
+        """Return the credential against which a client that claims `name` must authenticate.
+
+        If the user does not exist or has no credential for the mechanism, the result holds a fake credential and its
+        `known` is False. The caller runs the exchange as usual and fails it at the end, so a client cannot tell which
+        users exist.
+        """
         prepared = _prepare(name)
         # Derive the fake credential for known users too, so that both cases run the same steps.
         fake = self._fake_credential(mechanism, name)
@@ -322,6 +334,10 @@ class Users:
         return user
 
     def _fake_credential(self, mechanism: ScramMechanism, name: str) -> ScramCredential:
+        """Return a credential for an unknown name that looks like those of most real users.
+
+        The same name always gets the same salt, as a real user would.
+        """
         common = self._common[mechanism]
         size = mechanism.key_bytes
         return ScramCredential(
@@ -345,6 +361,7 @@ class _CommonParameters(NamedTuple):
 def _most_common(
     credentials: Mapping[str, Mapping[ScramMechanism, ScramCredential]], mechanism: ScramMechanism
 ) -> _CommonParameters:
+    """Return the most common iteration count and salt length of a mechanism's credentials, or the defaults."""
     # The number of credentials for each pair of iteration count and salt length.
     counts: Counter[tuple[int, int]] = Counter()
     for by_mechanism in credentials.values():
@@ -360,11 +377,15 @@ def _most_common(
 
 
 def fake_bytes(secret: bytes, mechanism: ScramMechanism, use: str, name: str) -> bytes:
-    """Return 64 deterministic pseudorandom bytes for these arguments."""
+    """Return 64 bytes that look random to anyone without `secret`, but are the same for the same arguments.
+
+    `use` names the purpose, such as "salt", so that the parts of one fake credential differ from each other.
+    """
     return hmac.digest(secret, f"{mechanism}\0{use}\0{name}".encode(errors="surrogatepass"), "sha512")
 
 
 def _prepare(name: str) -> str:
+    """Return the SASLprep form of a name that a client sent, or the unchanged name if it has no such form."""
     try:
         return saslprep(name)
     except NotPreparableError:

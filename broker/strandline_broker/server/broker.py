@@ -1,5 +1,9 @@
 """Assembles a broker from its components and defines the order of startup and shutdown.
 
+A broker keeps its logs on a *volume*, and may upload them to a *bucket* in an object store. The cluster state, such as
+topics and their leaders, is kept in the *store*, and the *view* is the broker's copy of it. The broker announces itself
+with a Lease in the store, whose state is `starting`, `running` or `draining`. A replica's *role* is leader or follower.
+
 Startup, in which each step depends on the earlier ones:
 
     check identity, recover logs -> load the saved cluster state -> open listeners -> Lease `starting`
@@ -215,6 +219,7 @@ class Broker:
         self.logs.on_write_failed = self.storage.write_failed
 
     def _connect_log_threads(self) -> None:
+        """Create the workers that sync logs, change their files and prepare spare files outside the event loop."""
         self.flusher = Flusher(
             self._loop,
             self.disk_threads.syncs,
@@ -350,6 +355,7 @@ class Broker:
         await take_lease(self._registration.keeper, self.view, self._apply_roles)
         self._keep_lease()
 
+        # So far, the roles may have come from the saved cluster state. Apply them again from the current state.
         await self.view.wait_fresh()
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
@@ -362,6 +368,7 @@ class Broker:
         self.ready = True
 
     def _create_guard(self) -> None:
+        """Create the guard that detects a volume or a store that was restored from a backup (`rollback.stamp`)."""
         identity = self._volume.identity
         self._stamp = VolumeStamp(identity.volume_id, identity.stamp, self._save_stamp)
         self.guard = StoreGuard(
@@ -378,6 +385,7 @@ class Broker:
         await self._loop.run_in_executor(self.disk_threads.serial_pool, self._volume.save_stamp, stamp)
 
     async def _exit_with_old_volume(self) -> None:
+        """Stop the process because its volume is an older copy, which may lack records that this broker acknowledged."""
         try:
             await self.disk_threads.run(lambda: self._volume.disown_history(self.rng))
         finally:
@@ -432,6 +440,7 @@ class Broker:
             self._peers = self._inter_broker.peers(self._network)
 
     def _create_replication(self) -> None:
+        """Create tiered storage if it is configured, replication, and the parts that watch the replicas and the disk."""
         config, volume = self.config, self._volume
         self.tiering = Tiering.open(
             config,
@@ -482,6 +491,7 @@ class Broker:
         )
 
     def _create_handlers(self) -> None:
+        """Create the coordinators, the request handlers and the retry of failed logs, and subscribe to role changes."""
         config, volume = self.config, self._volume
         self.coordinators = Coordinators(
             config,
@@ -611,12 +621,14 @@ class Broker:
         )
 
     async def _apply_roles(self) -> None:
+        """Lead and follow partitions as the view requires, and keep doing so when the view changes."""
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
 
     def _start_upkeep(self) -> None:
+        """Start the background tasks of a running broker. They run until `stop` cancels them."""
         config = self.config
         self.tasks.keep(self._retire)
         self._start_disk_checks()
@@ -675,6 +687,7 @@ class Broker:
             self._bucket_services.watch_for_successor(self.problems)
 
     def _start_disk_checks(self) -> None:
+        """Start the tasks that detect failed writes, a stalled disk and damaged data, and the task that repairs damage."""
         self.tasks.keep(self.storage.run)
         stall_watch = StallWatch(
             self.config,
@@ -701,8 +714,9 @@ class Broker:
         self.tasks.keep(self.scrub.run)
 
     async def _pace_copying(self) -> None:
-        produced = self.server.metrics.durations[ApiKey.PRODUCE].counts
-        self.replication.copying.update(produced, self.clock.monotonic())
+        """Adapt the rate of replicas that catch up to the recent durations of Produce requests."""
+        produce_duration_counts = self.server.metrics.durations[ApiKey.PRODUCE].counts
+        self.replication.copying.update(produce_duration_counts, self.clock.monotonic())
 
     async def _watch_transactions(self) -> None:
         self.transaction_watch.update(self.replicas)
@@ -730,6 +744,7 @@ class Broker:
         await self._registration.announce_http(host, port)
 
     async def _announce_storage(self, writable: bool) -> None:
+        """Publish in the Lease whether the disk is writable. After a recovery, also retry the work that had failed."""
         if writable:
             self._view_follower.request_round()
             self.tasks.spawn(self.log_failures.retry())
@@ -750,9 +765,14 @@ class Broker:
         return self._bucket_services is not None and self._bucket_services.stamps.rejects_writes
 
     def _retention_delay_ms(self, log: Log) -> int:
-        """Return the delay of retention after a suspension. Local copies of tiered records need none."""
+        """Return by how long the time-based retention of a log is postponed.
+
+        Retention is postponed after the cluster was suspended. A tiered log needs no such delay, because its local
+        segments are only copies of those in the bucket.
+        """
         if self._is_behind_bucket():
-            # The records of an old backup must not expire before they are copied out.
+            # This cluster is an old backup, whose records must not expire before they are copied out. A delay as long
+            # as the time since the epoch keeps every record.
             return self.clock.now_ms()
         if log.tier is not None:
             return 0
@@ -881,6 +901,11 @@ class Broker:
             self.tiering.roles_changed(self.replicas, keys)
 
     def _sync_failed(self, log: Log) -> None:
+        """Mark the disk as unwritable, because a sync or a file change of a log has failed.
+
+        If other brokers rely on records that the log has lost, `LogFailures` handles that at once instead of at its
+        next retry.
+        """
         self.storage.write_failed(OSError(errno.EIO, log.failed))
         if self.replicas.sync_failed(log):
             self.tasks.spawn(self.log_failures.retry())

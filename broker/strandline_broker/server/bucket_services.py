@@ -1,7 +1,10 @@
-"""Assembles the services that a broker runs only if it has a bucket.
+"""Assembles the services that a broker runs only if it has a bucket, which is the object store for tiered storage.
 
-They are created in two steps. The constructor creates those that must exist before the broker reads the cluster state or
-serves a request. `start` creates the others, once the broker holds its Lease and has opened its partitions.
+Besides uploading segments, these services save what is needed to restore the cluster from the bucket, report the state
+of the bucket, and keep an outdated copy of the cluster from changing it. `Broker` owns one `BucketServices`.
+
+The services are created in two steps. The constructor creates those that must exist before the broker reads the cluster
+state or serves a request. `start` creates the others, once the broker holds its Lease and has opened its partitions.
 
 The order of shutdown is in `Broker.stop`, because these services stop between the steps of other components.
 """
@@ -37,7 +40,11 @@ if TYPE_CHECKING:
 
 
 class BucketServices:
-    """The bucket's services on one broker. `view_applied` is `ViewFollower.wait_applied`."""
+    """The bucket's services on one broker.
+
+    `view_applied` is `ViewFollower.wait_applied`, which waits until the broker has applied the cluster state that it
+    sees.
+    """
 
     def __init__(
         self,
@@ -101,6 +108,7 @@ class BucketServices:
         """Start the background tasks. They run until the broker cancels its tasks."""
 
         async def record_bucket() -> None:
+            """Record the bucket on the volume only once it works, so that a mistyped bucket can still be corrected."""
             await self._tiering.usable.wait()
             await disk_threads.run(lambda: volume.record_bucket(self._config))
 

@@ -1,9 +1,16 @@
-"""Reports certificates that expire soon or have expired, as problems and as a metric.
+"""Warns of TLS certificates that expire soon or have expired, as problems in the broker's status and as a metric.
 
-A certificate that lacks its listener's advertised host is a warning, because some clients do not check the name.
+The broker calls `CertificateWatch.check` every few seconds. The check covers the certificate chain and the client CAs
+that each listener has loaded, and the CA files for the bucket and the token issuer. The certificates between brokers
+never expire, so they are not checked.
 
-It covers the chain and the client CAs that each listener has loaded, and the CA files for the bucket and the token issuer.
-The certificates between brokers never expire. An expiry fails no probe, because that would close the other listeners too.
+A file can hold several certificates, and not every expiry breaks clients. A file is reported as *expired* only when its
+*essential* certificate has expired, which is the one whose expiry makes every client fail. Any other certificate that
+is near or past its expiry causes the milder problem *expiring*. Neither problem fails a Kubernetes probe, because that
+would take the broker's other listeners out of service too.
+
+The check also warns of a certificate that is not valid for its listener's advertised host. That is only a warning,
+because some clients do not check the name.
 """
 
 from __future__ import annotations
@@ -27,10 +34,12 @@ logger = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S: Final = 5.0
 _DAY_MS: Final = 86_400_000
+# The warning begins in the last tenth of a certificate's lifetime, but at most this long before its expiry.
 _MAX_NOTICE_MS: Final = 30 * _DAY_MS
 # Replacing a CA takes longer, because its clients must change too.
 _MAX_CA_NOTICE_MS: Final = 90 * _DAY_MS
-# A larger file is a collection of public roots, in which some unused root is always about to expire.
+# A file with more certificates is taken to be a bundle of public roots. Some unused root in such a bundle is always
+# about to expire, so only the certificate that expires last is watched.
 _MAX_PRIVATE_CAS: Final = 20
 
 
@@ -43,7 +52,7 @@ class Use(StrEnum):
     TOKEN_ISSUER_CA = "token_issuer_ca"  # noqa: S105 - not a password
 
 
-_PLACES: Final = {
+_FILE_DESCRIPTIONS: Final = {
     Use.SERVER: "the chain of listener {}",
     Use.CLIENT_CA: "the client CAs of listener {}",
     Use.BUCKET_CA: "the CAs of the bucket",
@@ -87,7 +96,8 @@ class CertificateWatch:
         """Update the problems and `expiries_s`. Raises OSError if a CA file cannot be read."""
         for listener, files in self._listeners().items():
             chain = await asyncio.to_thread(_parse, files.chain, Use.SERVER)
-            # Beyond the first issuer, clients may know another path to a root.
+            # Clients need the server's own certificate and its issuer, so the earlier of those two expiries is
+            # essential. Beyond that issuer, clients may know another path to a root.
             self._report(Use.SERVER, listener, chain, essential=min(chain[:2], default=None))
             await self._check_name(listener, files.chain)
             if files.client_cas:
@@ -112,7 +122,11 @@ class CertificateWatch:
     def _report(
         self, use: Use, listener: str, certificates: Sequence[_Certificate], *, essential: _Certificate | None
     ) -> None:
-        """Report one file. Clients fail once its `essential` certificate has expired."""
+        """Update the metric and the problems of one file. `listener` is empty for a file that belongs to no listener.
+
+        Clients fail once the `essential` certificate has expired. If it is None, the file is at most reported as
+        expiring.
+        """
         now_ms = self._now_ms()
         key = f"{use} {listener}"
         self.expiries_s.pop((use.value, listener), None)
@@ -132,7 +146,7 @@ class CertificateWatch:
                 self._problems.clear(kind, key=key)
                 continue
             verb = "expired" if certificate.expiry_ms <= now_ms else "expires"
-            what = f"the certificate '{certificate.subject}' in {_PLACES[use].format(listener)}"
+            what = f"the certificate '{certificate.subject}' in {_FILE_DESCRIPTIONS[use].format(listener)}"
             self._problems.report(kind, f"{what} {verb} at {format_time(certificate.expiry_ms)}", key=key)
 
 

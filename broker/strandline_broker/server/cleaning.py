@@ -1,7 +1,15 @@
-"""Runs the log cleaner, and tells it how far each log may be compacted.
+"""Runs the log cleaner, which compacts topics, and tells it how far each log may be compacted.
 
-The cleaner (`log.cleaner`) knows only logs. Its limits depend on transactions, on the other replicas and on the bucket, so
-this module looks them up in each log's partition. The cleaner works in a child process if the disk is real.
+The cleaner (`log.cleaner`) sees only logs, but what it may remove also depends on transactions, on the other replicas
+and on the bucket. `CleaningService` looks that up in each log's partition, and gives the cleaner two limits:
+
+- The *stable offset* is where compaction stops. It is normally the last stable offset, because the transactions after
+  that offset are still undecided. Tiered storage can freeze it at a fixed offset instead.
+- The *removal limit* is the offset below which expired tombstones and transaction markers may be removed. It keeps them
+  for followers that have not copied them yet (see `replica.compaction`), and tiered storage can lower it further.
+
+On a real disk, the cleaner does its work in a child process. A simulated disk exists only in this process, so the work
+then stays here.
 """
 
 from __future__ import annotations
@@ -74,6 +82,7 @@ class CleaningService:
         return ChildWorker(self._disk) if isinstance(self._disk, LocalDisk) else InlineWorker(self._disk)
 
     def _removal_limit_of(self, log: Log) -> RemovalLimit:
+        """Return the lower of the replicas' limit and the bucket's limit, or 0 for a log without a partition."""
         partition = self._replicas.partition_of(log)
         if partition is None:
             return RemovalLimit(0)
@@ -83,6 +92,7 @@ class CleaningService:
         return limit
 
     def _format_version_of(self, broker_id: int) -> int:
+        """Return the format version in a broker's Lease, or this broker's own version if there is no such Lease."""
         lease = self._view.leases.get(broker_id)
         return lease.format_version if lease is not None else FORMAT_VERSION
 

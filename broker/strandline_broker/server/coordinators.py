@@ -1,4 +1,8 @@
-"""Connects the group coordinator, the transaction coordinator and the share coordinator of one broker.
+"""Creates and connects the three coordinators of one broker.
+
+The group coordinator manages groups and their offsets, the transaction coordinator manages transactional ids, and the
+share coordinator stores the state of share groups. Each keeps its state in an internal topic, and is responsible for
+the partitions of that topic which this broker leads. The broker drives all three through `Coordinators`.
 
 A transaction's markers also go to the `__consumer_offsets` partitions that contain its offsets, so the transaction
 coordinator writes these markers through the group coordinator. Conversely, transactional offsets are accepted only after a
@@ -40,7 +44,12 @@ if TYPE_CHECKING:
 
 
 class Coordinators:
-    """The coordinators of one broker. `gate` verifies that a transaction includes a partition."""
+    """The coordinators of one broker, and three helpers for transactions.
+
+    `gate` verifies with the responsible coordinator that a transaction includes a partition. `marker_writer` writes the
+    commit and abort markers to the partitions that this broker leads. `orphans` aborts the transactions that are open
+    in a partition but that no coordinator will end.
+    """
 
     def __init__(
         self,
@@ -57,7 +66,11 @@ class Coordinators:
         rng: random.Random,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> None:
-        """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
+        """Create the group and transaction coordinators.
+
+        `connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, and is None
+        without a bucket. `is_behind_bucket` returns whether the logs may lack records that the bucket has.
+        """
         loop = asyncio.get_running_loop()
         self._own_id = config.broker_id
         self._replicas = replicas
@@ -139,7 +152,10 @@ class Coordinators:
         return self._share_state
 
     def slots_with_offsets(self) -> list[Slot[GroupShard] | Slot[ShareShard]]:
-        """Return the active shards whose offsets belong in the bucket."""
+        """Return the active slots of the group and share coordinators, whose offsets are saved to the bucket.
+
+        A `Slot` holds a coordinator's state for one partition of its internal topic.
+        """
         share = self._share_coordinator.active_slots() if self._share_coordinator is not None else ()
         return [*self.groups.active_slots(), *share]
 
@@ -155,7 +171,8 @@ class Coordinators:
         """Load the partitions that this broker now leads and unload the others. Call this after every role change."""
         self.groups.reconcile()
         self.transactions.reconcile()
-        # The first replica of the share state topic creates the share coordinator.
+        # Reading the property `share_coordinator` creates that coordinator. This must happen only once this broker has
+        # a replica of the share state topic.
         if self._share_coordinator is not None or SHARE_GROUP_STATE in self._replicas.by_key:
             self.share_coordinator.reconcile()
 

@@ -1,4 +1,6 @@
-"""Supplies `replica.copy_room` with measurements, and reports the copies that wait for room (design section 6.11).
+"""Keeps new replicas from filling this broker's volume, and reports those that must wait (design section 6.11).
+
+`replica.copy_room` decides which new replicas may fetch. This module supplies the measurements for that decision.
 
 A *copy* is a new replica that must fetch its partition from the leader, after a reassignment or on a replaced volume. It
 starts only when it fits on the volume.
@@ -54,7 +56,7 @@ REPORT_AFTER_S: Final = 10.0
 _PAUSE_PER_COPY_S: Final = 0.0001
 """The minimum pause between two rounds for each copy, which limits their cost on a broker with thousands of copies."""
 _SIZE_AGE_PER_COPY_S: Final = 0.002
-"""Likewise, how long a size is used before it is requested again."""
+"""How long a size is reused, per copy. With 5,000 copies, for example, each size is requested every 10 s."""
 _SIZES_PER_REQUEST: Final = 250
 _REQUEST_TIMEOUT_S: Final = 2.0
 _LIST_OFFSETS_VERSION: Final = 7
@@ -88,15 +90,24 @@ class CopyAdmission:
             config.tiering_disk_throttle_percent if has_bucket else config.tiering_disk_refuse_percent
         )
         self._deletes_uploaded = has_bucket and self._threshold_percent != NEVER
+        # Starts the next round early, or resumes the rounds after an idle time. `note_created` and `CopyRoom` set the
+        # event, and `run` clears it before each round.
         self._wake = asyncio.Event()
+        # The copies that replace the replicas of a lost volume. They are saved, so that a restart does not end their
+        # wait.
         self._replacements = Replacements(disk)
+        # The connections on which sizes are requested, by the id of the leader.
         self._links: dict[int, BrokerLink] = {}
         self._report = ShortageReport(own.broker_id, logs.problems)
         self.room = CopyRoom(self._urgency_of, self._wake.set)
 
     def note_created(self, partition: PartitionId) -> None:
-        """Record that a replica's log was created. Unless the partition or the replica is new, a volume was replaced."""
-        state = self._state_if_behind(partition)
+        """Record that a replica's log was created, and remember the replica if it replaces a lost one.
+
+        The replicas of a new partition start in the ISR, and those of a reassignment are listed in `adding`. Any other
+        replica that needs a new log must have existed before, on a volume that has been replaced.
+        """
+        state = self._state_if_catching_up(partition)
         if state is not None and self._own.broker_id not in state.adding:
             self._replacements.add(partition)
             self._wake.set()
@@ -112,7 +123,7 @@ class CopyAdmission:
             return 0
         return sum(measure_log(log).released for log in self._logs)
 
-    def _state_if_behind(self, partition: PartitionId) -> PartitionState | None:
+    def _state_if_catching_up(self, partition: PartitionId) -> PartitionState | None:
         """Return a partition's state if this broker is one of its replicas, but in neither its ISR nor its ELR."""
         topic_id, index = partition
         topic = self._view.visible_or_hidden(topic_id)
@@ -124,9 +135,13 @@ class CopyAdmission:
         return state
 
     def _urgency_of(self, partition: Partition) -> Urgency | None:
-        """Return the urgency of a followed replica, or None if the replica is not new."""
+        """Return how urgently a follower's copy is needed, or None if the replica is not a copy.
+
+        A copy is most urgent if its partition has too few in-sync replicas to accept `acks=all` writes. Otherwise the
+        urgency tells whether a reassignment added the replica, or whether it replaces one that this broker lost.
+        """
         key = _id_of(partition)
-        state = self._state_if_behind(key)
+        state = self._state_if_catching_up(key)
         if state is None:
             return None
         is_added = self._own.broker_id in state.adding
@@ -159,13 +174,14 @@ class CopyAdmission:
             link.close()
 
     async def _round(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
-        self._replacements.retain(lambda partition: self._state_if_behind(partition) is not None)
+        """Measure, let `CopyRoom` decide which copies may fetch, and report the copies that must wait."""
+        self._replacements.retain(lambda partition: self._state_if_catching_up(partition) is not None)
         self.room.refresh()
         if self.room:
             await self._request_sizes(connect)
             copied_bytes = self.room.copied_bytes
-            room = await self._measure()
-            self.room.decide(room, self._deletable_bytes(), copied_bytes, self._clock.monotonic())
+            volume_room = await self._measure()
+            self.room.decide(volume_room, self._deletable_bytes(), copied_bytes, self._clock.monotonic())
         now = self._clock.monotonic()
         waiting = [copy.partition for copy in self.room.waiting(now)]
         self._report.update(waiting, self.room.lacking_bytes, now)
@@ -206,7 +222,12 @@ class CopyAdmission:
         )
 
     async def _request_batch(self, link: BrokerLink, copies: Sequence[Copy]) -> None:
-        """Request the sizes of some copies with ListOffsets, which returns each size in the field `timestamp`."""
+        """Ask a leader how many bytes each of these copies still has to fetch.
+
+        The request is a ListOffsets with the special timestamp `COPY_SIZE`. The leader responds with the offset at
+        which a copy starts, and puts the size from that offset on into the field `timestamp`. The bytes that the copy
+        already has are subtracted. A leader that does not support the query leaves the size unknown.
+        """
         body = request_body(
             (copy.partition.topic_id.hex(), copy.partition.index, COPY_SIZE) for copy in copies
         )

@@ -1,19 +1,25 @@
 """Detects a disk that has stalled, so that the broker hands over its leaderships as with a full disk (ADR 0010).
 
-Threads do the waiting for the disk, so the event loop would otherwise keep renewing the Lease of a broker that can
-acknowledge nothing. Once a second, this module looks at what the threads are waiting for:
+A stalled disk returns no errors; its calls just do not finish. Those calls run in threads, so the event loop would keep
+renewing the broker's Lease, and the broker would remain a leader that can acknowledge nothing. To prevent that,
+`server.stall_watch` runs a `DiskDeadline`, which checks once a second what the threads are waiting for.
+
+Some disk work should always advance quickly, such as a sync that a producer waits for. Other jobs, such as the recovery
+of a log, can take long on a healthy disk, so their duration proves nothing. A slow job of that kind only starts a
+*trial write*: a small synced write whose duration measures the disk itself.
 
 | observation | conclusion |
 |---|---|
-| one sync, step or cold read, or a whole queue of them, has not advanced for the deadline | the disk has stalled |
-| a job of another disk thread has run for a second, or the event loop was blocked for that long | a trial write starts |
+| work that should be quick, or a whole queue of it, has not advanced for the deadline | the disk has stalled |
+| another job has run for a second, or the event loop was blocked for that long | a trial write starts |
 | the trial write has not finished within the deadline | the disk has stalled |
+| a trial write takes at most a quarter of the deadline, and no work has waited longer than that | the stall is over |
 
-Other jobs, such as the recovery of a log or a sync that no producer waits for, may rightly take long, which is why a
-trial decides. An event loop that stays blocked in an append stops renewing the Lease instead.
+An event loop that stays blocked in an append needs no detection, because the broker then stops renewing its Lease.
 
-If most brokers have stalled, the storage that they share is slow and a handover does not help. They then raise their
-deadline above the time that a write takes, and return. The deadline falls again with the time of the trial writes.
+If most brokers have stalled, the storage that they share is slow and a handover does not help. Each of them then raises
+its deadline to eight times the duration of a trial write, which ends its stall. The deadline falls again as the trial
+writes become faster.
 """
 
 from __future__ import annotations
@@ -43,10 +49,16 @@ def most_brokers_unwritable(view: ClusterCache, own_id: int) -> bool:
 
 
 class DiskDeadline:
-    """Times the calls to one disk.
+    """Times the calls to one disk, and sets `is_stalled` while they miss the deadline.
 
-    `awaited` yields a token for each sync, step or queue in progress, and `other_jobs` one for each other job. A token
-    changes when its work advances. `write_trial` makes a small durable write in a thread of its own.
+    This class does not know what the work is. The caller describes each piece of work in progress by a *token*, which
+    is any hashable value that changes when the work advances. If two checks see the same token, that work made no
+    progress between them.
+
+    - `awaited` yields the tokens of the work that must meet the deadline.
+    - `other_jobs` yields the tokens of the jobs that may take long on a healthy disk.
+    - `write_trial` makes a small durable write in a thread of its own.
+    - `is_slowness_shared` returns whether most brokers cannot write.
     """
 
     def __init__(
@@ -61,6 +73,7 @@ class DiskDeadline:
         self._other_jobs = other_jobs
         self._write_trial = write_trial
         self._is_slowness_shared = is_slowness_shared
+        # The current deadline. It exceeds `DEADLINE_S` only after most brokers have been slow at once.
         self.deadline_s = DEADLINE_S
         self.is_stalled = False
         # Whether most brokers have been unwritable at some time during the current stall.
@@ -71,6 +84,7 @@ class DiskDeadline:
         self._since: dict[Hashable, float] = {}
         # The tokens of `other_jobs` at the last check.
         self._jobs: set[Hashable] = set()
+        # The trial write in progress. At most one runs at a time.
         self._trial: asyncio.Task[None] | None = None
         # The duration of a trial that has finished since the last check.
         self._trial_s: float | None = None
@@ -89,8 +103,13 @@ class DiskDeadline:
                 self._trial.cancel()
 
     def _check(self, now: float, blocked_s: float) -> None:
+        """Update `is_stalled`, and start a trial write if the speed of the disk is in doubt.
+
+        `blocked_s` is how much later than planned this check runs.
+        """
         was_blocked = blocked_s > CHECK_INTERVAL_S
-        # Results wait while the event loop is blocked or the process is paused, so one such delay does not count.
+        # While the event loop is blocked or the process is paused, finished disk calls cannot report their results and
+        # look stuck. That time is therefore not charged to the disk, unless the previous check was late too.
         excused_s = blocked_s if was_blocked and not self._was_blocked else 0.0
         self._was_blocked = was_blocked
         longest_wait_s = self._update_waits(now, excused_s)
@@ -113,7 +132,8 @@ class DiskDeadline:
             tokens.append(self._trial)
         since = {}
         for token in tokens:
-            # A new token starts at `now`. A known one moves forward by the excused time.
+            # A new token starts at `now`. The start of a known token moves forward, so that its wait excludes the
+            # excused time.
             since[token] = self._since.get(token, now - excused_s) + excused_s
         self._since = since
         return now - min(since.values(), default=now)

@@ -6,6 +6,12 @@ The Lease reports an unwritable disk. The controller then moves leadership away 
 ISRs, as if it were draining. The broker keeps leading the partitions that no other broker can lead. If the disk fails again
 soon after it recovered, the hold time doubles, up to `HOLD_MAX_S`, so that leadership does not flap.
 
+A *trial write* writes, syncs and deletes a small file. The *hold time* is the least time for which the disk counts as
+unwritable after a failure, even if a trial would succeed earlier.
+
+Deleting data needs a little free space, because the new start of each log is written first. While the disk is healthy,
+this module therefore keeps a *reserve file* of zeros, which `server.full_disk` shrinks when the disk is full.
+
 A disk that has stalled (`disk_deadline.py`) is unwritable in the same way, until it meets its deadline again.
 
 A write that fails because too many files are open is not a disk failure. Other brokers have the same limit, so moving
@@ -34,6 +40,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 TRIAL_FILE: Final = "write-trial.tmp"
+# The trial writes of `DiskDeadline` use a file of their own.
 TIMED_TRIAL_FILE: Final = "deadline-trial.tmp"
 RESERVE_FILE: Final = "space-reserve"
 RESERVE_BYTES: Final = 1 << 20
@@ -51,13 +58,14 @@ FREE_BYTES: Final = 16 << 20
 _TRIAL_BYTES = 4096
 _ANNOUNCE_TIMEOUT_S = 10.0
 _FULL = (errno.ENOSPC, errno.EDQUOT)
+# The errors that only a write can cause: the disk is full, or the file system has become read-only.
 _WRITE_ONLY_ERRNOS = (*_FULL, errno.EROFS)
 
 
 class DiskHealth:
     """The health of one disk and its hold time after a failure. `now` is in seconds of a monotonic clock."""
 
-    __slots__ = ("_hold_s", "_not_before", "_returned_at", "failures", "full", "writable")
+    __slots__ = ("_hold_ends_at", "_hold_s", "_recovered_at", "failures", "full", "writable")
 
     def __init__(self) -> None:
         self.writable = True
@@ -67,30 +75,30 @@ class DiskHealth:
         """How often the disk stopped being writable."""
         # The current hold time, its end, and when the disk last became writable again.
         self._hold_s = 0.0
-        self._not_before = 0.0
-        self._returned_at = float("-inf")
+        self._hold_ends_at = 0.0
+        self._recovered_at = float("-inf")
 
     def failed(self, now: float, *, full: bool = False) -> bool:
         """Record a failed write, caused by lack of space if `full`. Return whether the disk was writable until now."""
         self.full |= full  # a full disk may first show as a stall or as an offline log
         if not self.writable:
             return False
-        relapsed = self.failures > 0 and now - self._returned_at < RELAPSE_S
+        relapsed = self.failures > 0 and now - self._recovered_at < RELAPSE_S
         self._hold_s = min(2 * self._hold_s, HOLD_MAX_S) if relapsed else HOLD_FIRST_S
-        self._not_before = now + self._hold_s
+        self._hold_ends_at = now + self._hold_s
         self.writable = False
         self.failures += 1
         return True
 
     def next_trial_s(self, now: float) -> float:
         """Return the seconds until a trial may show that the disk is writable again."""
-        return max(TRIAL_INTERVAL_S, self._not_before - now)
+        return max(TRIAL_INTERVAL_S, self._hold_ends_at - now)
 
     def succeeded(self, now: float) -> None:
         """Record a successful trial write."""
         self.writable = True
         self.full = False
-        self._returned_at = now
+        self._recovered_at = now
 
 
 class DiskHealthWatch:
@@ -117,7 +125,9 @@ class DiskHealthWatch:
         self._announce = announce
         self._free_space = free_space
         # The size to which the reserve file was shrunk during the current failure.
-        self._released_to = RESERVE_BYTES
+        self._reserve_shrunk_to_bytes = RESERVE_BYTES
+        # Wakes `run`. `write_failed` and `set_stalled` set the event when the disk becomes unwritable, and `run` clears
+        # it once a trial write has succeeded.
         self._not_writable = asyncio.Event()
         self.is_stalled = False
         self._log = RateLimitedLog(logger, clock.monotonic)
@@ -147,15 +157,24 @@ class DiskHealthWatch:
             self._not_writable.set()
 
     def out_of_space(self, error: OSError) -> None:
-        """Report the error of a read or write. Errors that a read can also cause are ignored."""
+        """Report the error of a disk job that may have been either a read or a write.
+
+        The disk counts as unwritable only if the error must have come from a write, which means that the disk is full
+        or read-only. Any other error is ignored here.
+        """
         if error.errno in _WRITE_ONLY_ERRNOS:
             self.write_failed(error)
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Publish each failure and recovery of the disk in the Lease, until cancelled.
+
+        Each pass of the loop covers one failure: create the reserve file, wait for the failure, publish it, try to
+        write until that succeeds, and publish the recovery.
+        """
         while True:
-            # The disk may stall during this write, which must not delay the Lease.
-            reserving = asyncio.ensure_future(self._keep_reserve())
+            # The disk may stall while the reserve file is written. That write runs as a separate task, so that the
+            # stall can still be published in the Lease.
+            reserving = asyncio.ensure_future(self._create_reserve())
             try:
                 await self._not_writable.wait()
                 published_full = self.health.full
@@ -203,10 +222,13 @@ class DiskHealthWatch:
 
     def can_release_reserve(self, kept_bytes: int) -> bool:
         """Return whether `release_reserve` may free any space."""
-        return kept_bytes < self._released_to and self._disk.exists(RESERVE_FILE)
+        return kept_bytes < self._reserve_shrunk_to_bytes and self._disk.exists(RESERVE_FILE)
 
     async def release_reserve(self, kept_bytes: int) -> None:
-        """Shrink the reserve file, or delete it for 0. The caller keeps other writes from consuming the space."""
+        """Free space by shrinking the reserve file to `kept_bytes`, or by deleting the file if that is 0.
+
+        The caller must keep other writes from consuming the freed space. A failure is only logged.
+        """
 
         def release() -> None:
             if not kept_bytes:
@@ -217,13 +239,13 @@ class DiskHealthWatch:
 
         try:
             await self._run_blocking(release)
-            self._released_to = min(self._released_to, kept_bytes)
+            self._reserve_shrunk_to_bytes = min(self._reserve_shrunk_to_bytes, kept_bytes)
         except OSError as error:
             logger.info("cannot release %s: %s", RESERVE_FILE, error)
 
-    async def _keep_reserve(self) -> None:
+    async def _create_reserve(self) -> None:
         """Create the reserve file at its full size, unless the disk is nearly full."""
-        self._released_to = RESERVE_BYTES
+        self._reserve_shrunk_to_bytes = RESERVE_BYTES
 
         def write() -> None:
             if self._reserved_bytes() == RESERVE_BYTES or self._disk.free_bytes() < 4 * RESERVE_BYTES:

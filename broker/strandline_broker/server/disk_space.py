@@ -1,4 +1,10 @@
-"""Keeps the disk of a tiered broker from filling up, by measuring it every second and applying local retention promptly.
+"""Keeps the disk of a broker with tiered storage from filling up.
+
+A segment can be deleted locally once it has been uploaded to the bucket. A log's active segment must first be *sealed*,
+which closes it for appends. *Local retention* is the setting that decides how long uploaded segments stay on the disk.
+The disk has two thresholds: producers are throttled at the first and rejected at the second.
+
+`DiskSpace` applies local retention promptly, measures the disk every second, and takes these steps as the disk fills:
 
 1. When active segments take too much of the free space, their leaders seal and upload the largest ones (`log.sealing`).
 2. When the disk is about to reach the first threshold, the oldest segments that are in the bucket are deleted.
@@ -75,8 +81,11 @@ class DiskSpace:
         self.filled_by = ""
         """See `StorageReport.filled_by`."""
         self._run_blocking = run_blocking
+        # Whether the last measurement failed, so that a series of failures is logged only once.
         self._is_measuring_failing = False
         self._clock = clock
+        # Connects the two tasks. `measure` sets the event, and `_make_room_when_measured` wakes up, deletes segments if
+        # necessary, and clears it.
         self._has_measured = asyncio.Event()
         self._freeing_bytes = 0
         """The size of a recent deletion, which measurements may not show before `_freeing_until`."""
@@ -109,6 +118,7 @@ class DiskSpace:
         pressure = self.pressure
         free_bytes, total_bytes = cast("tuple[int, int]", measured)
         is_resized = total_bytes != pressure.total_bytes
+        # After a resize of the volume, the change in free space says nothing about the rate of writes.
         self._note_growth(0 if is_resized else max(pressure.free_bytes - free_bytes, 0))
         has_level_changed = pressure.measured(free_bytes, total_bytes)
         if has_level_changed:
@@ -132,6 +142,7 @@ class DiskSpace:
         self._has_measured.set()
 
     def _note_growth(self, grown_bytes: int) -> None:
+        """Update the estimate of how fast the disk fills. It rises to a new peak at once, and decays slowly."""
         now = self._clock.monotonic()
         elapsed_s = max(now - self._measured_at, CHECK_INTERVAL_S)
         self._measured_at = now
@@ -164,13 +175,20 @@ class DiskSpace:
         if wanted_bytes <= 0:
             return
         freed_bytes = await self.retention.make_room(wanted_bytes)
+        # The files disappear gradually, so the next measurements still count them. Remember their size for a while, or
+        # the same shortage would cause a second deletion.
         if freed_bytes >= wanted_bytes and self._freeing_bytes == 0:
             self._freeing_bytes = freed_bytes
             self._freeing_until = now + ROOM_INTERVAL_S
 
 
 def _filled_by(sizes: Sequence[LocalBytes], wanted_bytes: int) -> str:
-    """Return what keeps the volume from losing `wanted_bytes`, which would end the disk pressure."""
+    """Return the cause of the disk pressure for the broker's status. Freeing `wanted_bytes` would end the pressure.
+
+    If uploading and deleting all tiered data would not free that much, the cause is data that stays local. If it would
+    suffice only with the data whose upload open transactions block, those transactions are the cause. Otherwise the
+    uploads only have to catch up.
+    """
     blocked_bytes = sum(size.blocked for size in sizes)
     tiered_bytes = sum(size.released + size.backlog + size.active for size in sizes)
     if tiered_bytes < wanted_bytes:

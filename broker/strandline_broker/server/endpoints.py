@@ -1,5 +1,8 @@
 """Opens the broker's listeners with their authentication, and determines the advertised addresses and rack.
 
+The *advertised* address of a listener is the one that clients are told to connect to. It often differs from the address
+on which the broker listens. The rack and the advertised addresses together are the broker's *placement*.
+
 A broker cannot discover its rack or its external addresses. In Kubernetes, the operator derives them from the pod's node
 and from Services. It writes them to an annotation that is mounted as a JSON file (`placement_file`, ADR 0008):
 
@@ -147,11 +150,15 @@ class Endpoints:
 
 
 def _guard_of(listener: ResolvedListener, sasl: SaslService | None) -> Guard | None:
+    """Return the function that makes a new connection authenticate with SASL, or None if the listener has no SASL."""
     return sasl.guard_of(listener) if sasl is not None and listener.sasl_mechanisms else None
 
 
 def _end_sessions(server: Server, listeners: frozenset[str], users: frozenset[str]) -> None:
-    """Close the connections of removed users."""
+    """Close the connections on which one of the removed `users` has authenticated.
+
+    `listeners` names the listeners that use SASL. On any other listener, the principal does not come from a SASL user.
+    """
     for connection in server.connections:
         user = connection.principal.removeprefix("User:")
         if connection.listener.name in listeners and user in users:
@@ -172,6 +179,7 @@ class Placement:
         endpoints = {}
         for listener in listeners:
             port = listener.advertised_port
+            # Port 0 lets the operating system choose a port, so advertise the port that it has chosen.
             if port == 0:
                 _, port = bound(listener.name)
             configured = Endpoint(listener.advertised_host, port)
@@ -209,6 +217,7 @@ class PlacementFile:
         """`run_blocking` runs a function in a thread that may wait for a disk."""
         self._path = Path(path) if path else None
         self._run_blocking = run_blocking
+        # The last text that was read, whether or not it was valid.
         self._text = ""
         self.current = Placement()
 
@@ -227,7 +236,10 @@ class PlacementFile:
             logger.warning("%s has no placement; using the configured rack and addresses", self._path)
 
     async def check(self) -> bool:
-        """Read the file; return whether there is a new placement."""
+        """Read the file, and return whether `current` was replaced.
+
+        A file that is missing, empty, unchanged or invalid leaves `current` as it is.
+        """
         if self._path is None:
             return False
         text = str(await self._run_blocking(self._read)).strip()

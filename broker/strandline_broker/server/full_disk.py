@@ -30,12 +30,18 @@ async def free_full_disk(
     file_worker: FileWorker,
     clock: Clock,
 ) -> None:
-    """Apply retention and purges from the newest cluster state. Raises OSError."""
+    """Make one attempt to free space, by applying the retention settings and purges of the newest cluster state.
+
+    This shrinks or deletes the reserve file of `storage`, and may pause all appends meanwhile. Raises OSError.
+    """
+    # Give the logs their newest settings, so that a retention that the user has just lowered takes effect.
     replicas.configure()
     if tiering is not None:
         tiering.expire_soon()
 
     is_retention_due = logs.is_retention_due(clock.now_ms(), replicas.high_watermark_of)
+    # Give up the whole reserve only if retention can delete something now. Otherwise keep a part for the time when a
+    # user lowers a retention.
     kept_bytes = 0 if is_retention_due else RETENTION_RESERVE_BYTES
     # Appends would use up the reserve before the threads have written the new log starts.
     must_pause_appends = storage.can_release_reserve(kept_bytes)

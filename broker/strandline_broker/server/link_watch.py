@@ -4,7 +4,9 @@ A partition's leader calls the transaction and share coordinators, and a transac
 leaders. If the network between two running brokers fails, those calls fail permanently. No election helps, because both
 brokers keep their Leases, and every partition can keep enough in-sync replicas.
 
-A failed call closes its connection, so it is enough to watch the attempts to connect.
+A failed call closes its connection, so it is enough to watch the attempts to connect. `Coordinators` makes
+those attempts through `LinkWatch.connect`. A *streak* is a series of failed attempts to reach one broker. It is reported
+as a problem once it spans `REPORT_AFTER_S` and has `MIN_FAILED_CHECKS` attempts, and a single success ends it.
 """
 
 from __future__ import annotations
@@ -35,7 +37,10 @@ class _Streak:
     """The failed attempts to connect to one broker since the last success. Times are monotonic seconds."""
 
     incarnation: str
-    """The process of that broker. A restart begins a new streak, so a rolling update does not add up to one."""
+    """Identifies the process of that broker.
+
+    A restart begins a new streak, so that the brief failures of a rolling update do not add up to a report.
+    """
     first_at: float
     last_at: float
     attempts: int = 0
@@ -78,7 +83,7 @@ class LinkWatch:
                 self._end_streak(broker_id)
 
     def _incarnation(self, broker_id: int) -> str:
-        """Return the process that holds a broker's Lease, or an empty string."""
+        """Return the id of the process that holds a broker's Lease, or an empty string if there is none."""
         lease = self._view.leases.get(broker_id)
         return lease.incarnation if lease is not None else ""
 

@@ -1,7 +1,13 @@
-"""Reports the client listeners whose connections keep failing, as `net.close_causes` classifies them (design 4.1).
+"""Reports the client listeners that do not work, as problems in the broker's status (design 4.1).
 
-Failed connections are only a warning, because a stranger can cause them. Authentication that cannot work for any client
-makes `Ready` False. The broker finds that out by itself, so no client can cause or hide it.
+A client that cannot connect sends no request, so the counts of error responses do not show its failure.
+`server.problem_watch` therefore calls two more checks periodically:
+
+- `check_connections` looks at failed connections, by listener and by the reasons in `net.close_causes`. It reports a
+  reason that keeps occurring, which `server.streaks` calls a lasting *streak*. This is only a warning, because any
+  client that can reach the port can cause such failures.
+- `check_authentication` looks at *outages*, in which authentication cannot work for any client. An outage makes the
+  `Ready` condition False. The broker detects outages by itself, so no client can cause or hide one.
 """
 
 from __future__ import annotations
@@ -49,13 +55,18 @@ class ListenerWatch:
         for key in self._reported.difference(lasting):
             self._problems.clear(Kind.CONNECTIONS_FAILING, key=_problem_key(key))
         for key in lasting:
-            # The text stays as first reported. Otherwise a stranger could cause a status write at every poll.
+            # Report each streak only once. Its detail can differ with every failed connection, so updating the text
+            # would let any client cause a status write at every check.
             if key not in self._reported:
                 self._report(key)
         self._reported = set(lasting)
 
     def _end_streaks_with_new_clients(self) -> None:
-        """End the streaks of failed admissions on each listener that has admitted a client since they began."""
+        """End the streaks that suggest that a listener admits no client, if it has admitted one since they began.
+
+        A failure at the stage `Stage.ADMISSION` happens before the connection is served. One newer connection that is
+        being served shows that the listener itself works.
+        """
         keys = [key for key in self._streaks.current if CLOSE_CAUSES[key.reason].stage is Stage.ADMISSION]
         listeners = {key.listener for key in keys}
         admitted_at = {name: self._newest_client_at(name) for name in listeners}

@@ -1,4 +1,7 @@
-"""Describes the broker's data directory for DescribeLogDirs."""
+"""Describes the broker's data directory for the DescribeLogDirs request.
+
+Kafka brokers can have several log directories. A Strandline broker has exactly one, which holds all its replicas.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
+# The value that the response carries for a size or a lag that cannot be determined.
 _UNKNOWN = -1
 
 
@@ -25,7 +29,11 @@ async def describe(
     partitions: Iterable[Partition],
     blocking: Callable[[Callable[[], object]], Awaitable[object]],
 ) -> LogDir:
-    """Return the directory's size and free space in bytes, and the size of every replica in it."""
+    """Return the directory's size and free space in bytes, and the size of every replica in it.
+
+    `blocking` runs a function in a disk thread. If the disk cannot be measured, the result has the error
+    KAFKA_STORAGE_ERROR and lists no replicas.
+    """
     directory = _absolute(path)
     replicas = sorted(map(_replica, partitions))
     try:

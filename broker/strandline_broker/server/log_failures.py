@@ -1,5 +1,9 @@
 """Returns failed or unopened logs to service, or stops the process if a log has lost records.
 
+A log *fails* when a write or a sync fails, and is *unopened* if the broker could not open it. `LogFailures` retries both
+every few seconds. The *log generation* identifies the history of this broker's logs. An ISR lists each member with its
+generation, so a broker that takes a new generation gives up its claim to have the records that it once reported.
+
 Reopening a log truncates it to its synced end. With `flush: Fsync`, nothing beyond that was reported to other brokers. With
 `flush: Replicated`, this broker may be in the ISR, and be elected, because it reported the truncated records. It must not
 continue under the same log generation in that case:
@@ -53,7 +57,9 @@ class LogFailures:
         self._renew_generation = renew_generation
         self._stop_process = stop_process
         self._clock = clock
+        # True once a new log generation is on disk. The process is about to exit, so no further log is reopened.
         self._is_stopping = False
+        # Keeps the periodic retry, an immediate retry and `before_stop` from overlapping.
         self._retrying = asyncio.Lock()
 
     def start(self, tasks: Tasks) -> None:
@@ -83,7 +89,11 @@ class LogFailures:
             self._after_retry()
 
     async def before_stop(self) -> None:
-        """Renew the log generation for any unrecorded loss, which the next start could not detect."""
+        """Write a new log generation if a log has lost records and that has not been recorded yet.
+
+        Call this during shutdown. The next start could not detect the loss, and would continue under the old
+        generation.
+        """
         async with self._retrying:
             lost = self._replicas.lost()
             if lost is not None and not self._is_stopping:

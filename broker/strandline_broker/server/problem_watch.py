@@ -1,7 +1,15 @@
 """Keeps the broker's registry of problems (`problems`) up to date.
 
-Some problems show only over time, such as requests or connections that keep failing. This module periodically passes the
-counts of such failures to the watches that judge them. It also drops the problems of partitions that have left the broker.
+A *problem* is a condition that an administrator should know about, and that appears in the status of the Kubernetes
+resources. A single failed request is normal, for example during a failover, so some problems show only over time.
+`ProblemWatch` periodically passes the counts of failures to three watches, which decide whether the failures last:
+
+- `OutcomeWatch` judges the writes and fetches of each partition.
+- `ResponseWatch` judges the error responses to other requests.
+- `ListenerWatch` judges failed connections and authentication.
+
+`ProblemWatch` itself reports *stranded* partitions, which this broker still leads although its disk has long been
+unwritable. It also drops the problems of partitions that have left the broker.
 """
 
 from __future__ import annotations
@@ -36,7 +44,11 @@ _PRUNE_INTERVAL_S: Final = 60.0
 
 
 class ProblemWatch:
-    """The periodic work on one broker's problems."""
+    """Runs the periodic checks for one broker's problems.
+
+    `errors` returns the running totals of error responses, `outages` returns the current reasons why no client can
+    authenticate, and `is_writable` returns whether the disk is writable.
+    """
 
     def __init__(
         self,
@@ -61,6 +73,7 @@ class ProblemWatch:
         self._fetch = fetch
         self._is_writable = is_writable
         self._clock = clock
+        # The time of the last check that found the disk writable.
         self._writable_at = clock.monotonic()
         # The partitions that `_report_stranded` has reported.
         self._stranded: list[PartitionId] = []
@@ -82,6 +95,7 @@ class ProblemWatch:
         self._produce.record_waiting()
         self._outcomes.check(self._produce.failures, self._fetch.failures, self._coordinator_failures())
         now = asyncio.get_running_loop().time()
+        # This set changes whenever a broker starts or stops, which tells `ResponseWatch` to expect brief errors.
         brokers = frozenset((broker_id, lease.incarnation) for broker_id, lease in self._view.leases.items())
         self._responses.check(self._errors(), brokers, now)
         self._listeners.check_connections(now)
@@ -90,7 +104,11 @@ class ProblemWatch:
         self._problems.prune(self._is_hosted, self._is_led)
 
     def _coordinator_failures(self) -> Failures:
-        """Return the internal partitions whose coordinator's records are rejected or not committed."""
+        """Return the internal partitions in which a coordinator's records were rejected or are not committed yet.
+
+        Coordinators do not write through the Produce handler, so its counts miss these failures. This call takes the
+        recorded errors from each partition, so it returns each error only once.
+        """
         failures = Failures()
         for name in sorted(INTERNAL_TOPICS):
             topic = self._replicas.by_key.get(name)

@@ -1,4 +1,7 @@
-"""Keeps replicas out of garbage collections, and frees the memory that purged topics leave behind.
+"""Keeps the pauses of Python's garbage collector short, and frees the memory that purged topics leave behind.
+
+A topic is *purged* when its data is permanently removed after its deletion. A *reclamation* clears the broker's caches
+and runs a full garbage collection that includes frozen objects (see below). It happens after many purges.
 
 Only the module `run` uses this, because it affects the whole process.
 
@@ -26,9 +29,11 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 CHECK_INTERVAL_S: Final = 10.0
+# The fewest purged topics that are worth the pause of a reclamation.
 MIN_PURGED_TOPICS: Final = 32
 _PARTITIONS_PER_PURGED_TOPIC: Final = 4
 """A full collection pauses the broker in proportion to its partitions, so a larger cluster waits for more purges."""
+# How far the number of replicas may grow beyond that of the last freeze before they are frozen again.
 MAX_UNFROZEN_REPLICAS: Final = 50
 
 
@@ -54,6 +59,7 @@ class Reclaimer:
         gc.freeze()
 
     def _free_purged(self) -> None:
+        """Run a reclamation, if enough topics have been purged since the last one to justify its pause."""
         purged_count = len(self._view.purged_ids - self._reclaimed_ids)
         if purged_count < MIN_PURGED_TOPICS:
             return
@@ -67,6 +73,7 @@ class Reclaimer:
         internal_topics.share_partition_for.cache_clear()
         json_patch.parse.cache_clear()
         if self._frozen_replicas:
+            # The closed replicas may be among the frozen objects, which a collection would skip.
             gc.unfreeze()
             gc.collect()
             self._freeze()

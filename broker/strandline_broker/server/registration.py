@@ -1,5 +1,10 @@
 """Registers the broker in the cluster and maintains its Lease, from `starting` until its release.
 
+Each broker holds a Kubernetes Lease in the *store*, which is where the cluster state is kept. Renewing the Lease shows
+that the broker is alive, and its contents tell the controller and other brokers the broker's addresses and condition.
+Each run of the broker's process is an *incarnation*. The *view* is the broker's copy of the cluster state. It is
+*fresh* once it has been read from the store; before that, it holds at most the state that was last saved on the volume.
+
 A starting broker waits for the current cluster state, then for its Lease, and finally for its own preparation unless a
 partition needs it. While the store is unavailable, the broker serves from its saved state (invariant 3). No step therefore
 delays serving by more than `STALE_AFTER_S`, unless there is no saved state.
@@ -57,10 +62,12 @@ SHUTDOWN_UPDATE_TIMEOUT_S: Final = 2.0
 
 
 async def wait_for_cluster_state(view: ClusterView, *, has_saved_state: bool) -> None:
-    """Wait for the current cluster state before clients connect. `has_saved_state` means that a saved state is loaded.
+    """Wait for the current cluster state, so that clients are not served outdated metadata.
 
-    Without any state, the broker would report that topics do not exist. A saved state may have outdated leaders, so it
-    is used only if the store does not respond. The list of a large cluster gets more time.
+    Without a saved state, the broker would report that topics do not exist, so it waits for as long as it takes. A
+    saved state may have outdated leaders, but it is better than no service. With `has_saved_state`, the wait therefore
+    ends after `STALE_AFTER_S` if the store does not respond. A store that does respond gets more time, because listing
+    a large cluster is slow.
     """
     if not has_saved_state:
         await view.wait_fresh()
@@ -107,10 +114,14 @@ async def wait_for_acls(view: ClusterView) -> None:
 async def take_lease(
     keeper: LeaseKeeper, view: ClusterView, apply_roles: Callable[[], Awaitable[None]]
 ) -> None:
-    """Acquire the Lease and then apply the roles. If the store is unavailable, apply the roles first (invariant 3).
+    """Acquire the Lease, and call `apply_roles` to make this broker lead and follow its partitions.
 
-    Otherwise a leader could see the previous incarnation's Lease and add this broker to an ISR, from which the controller
-    would remove it again. Returns when both steps are done. Raises Invalid, and the exceptions of `apply_roles`.
+    The Lease should come first. If this broker fetched before it held the Lease, a leader could see the previous
+    incarnation's Lease and add this broker to an ISR, from which the controller would remove it again. But an
+    unavailable store must not keep the broker from serving, so the roles wait for at most `STALE_AFTER_S`, and not at
+    all if the view is not fresh.
+
+    Returns when both steps are done. Raises Invalid, and the exceptions of `apply_roles`.
     """
     acquiring = asyncio.get_running_loop().create_task(keeper.acquire())
     try:
@@ -125,16 +136,23 @@ async def take_lease(
 async def wait_unless_needed(
     preparing: asyncio.Future[None], view: ClusterView, is_awaited: Callable[[], bool]
 ) -> None:
-    """Wait until `preparing` finishes with any outcome, or until a change of the view makes `is_awaited` true."""
-    awaited = asyncio.get_running_loop().create_task(view.wait_until(lambda _: is_awaited()))
+    """Wait for the broker's remaining startup work, unless the cluster needs the broker sooner.
+
+    This returns when `preparing` finishes with any outcome, or when a change of the view makes `is_awaited` return
+    True. In the second case, the work continues in the background.
+    """
+    until_needed = asyncio.get_running_loop().create_task(view.wait_until(lambda _: is_awaited()))
     try:
-        await asyncio.wait((preparing, awaited), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((preparing, until_needed), return_when=asyncio.FIRST_COMPLETED)
     finally:
-        awaited.cancel()
+        until_needed.cancel()
 
 
 class Registration:
-    """This broker's Lease. `on_lost` is called with the reason, once."""
+    """Publishes this broker's status in its Lease.
+
+    If another process takes over the Lease, `on_lost` is called once, with the reason.
+    """
 
     def __init__(
         self,
@@ -150,7 +168,11 @@ class Registration:
         certificate: str = "",
         guard: LeaseGuard | None = None,
     ) -> None:
-        """`retired` is the last known round in which this broker retired. The Lease in the store overrides it.
+        """Prepare a Lease in the state `starting`. Nothing is written to the store yet.
+
+        The attempts to remove a broker in a scale-down are numbered, and each is called a *round*. `retired` is the
+        last known round in which this broker confirmed that it has no partitions, or 0. The Lease in the store
+        overrides this value.
 
         `certificate` identifies this broker to other brokers, and is empty without inter-broker TLS.
         """
@@ -210,10 +232,11 @@ class Registration:
             await self.keeper.update(has_waited=True)
 
     async def retire(self, view: ClusterView, replicas: ReplicaManager) -> None:
-        """Retire whenever this broker is leaving the cluster and has no partitions left. Runs until cancelled.
+        """Confirm in the Lease that this broker can be removed, whenever a scale-down has left it without partitions.
 
-        The PartitionSets are listed again first, because the view may miss a recent assignment. The broker stops accepting
-        roles before it announces its retirement, because the controller may then remove it at any time.
+        The PartitionSets are listed again first, because the view may miss a recent assignment. The broker stops
+        accepting roles before it announces its retirement, because the controller may then remove it at any time. Runs
+        until cancelled.
         """
         while True:
             await view.wait_until(lambda _: replicas.retirement_round() > 0)
@@ -239,7 +262,8 @@ class Registration:
     async def release(self, stamp: VolumeStamp | None = None) -> None:
         """Release the Lease, if the store responds in time.
 
-        The `stamp` first advances, so that any snapshot from before the stop is recognized as older at the next start.
+        `stamp` is the counter on the volume and in the Lease that reveals a restore from a backup (`rollback.stamp`).
+        It is advanced first, so that the next start recognizes any snapshot from before this stop as an older copy.
         """
         if stamp is not None:
             with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):

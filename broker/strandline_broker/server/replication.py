@@ -1,7 +1,19 @@
-"""Assembles a broker's replication: the replica manager, the fetchers, the ISR keeper and the throttles.
+"""Assembles the components that replicate a broker's partitions, and hands the partitions over at shutdown.
 
-`Replication` builds them from the configuration and from persisted state, such as ISR changes whose outcome was unknown at
-the last stop. During shutdown it waits until other brokers have taken over this broker's partitions where they can.
+`Broker` creates one `Replication`, which builds and connects these parts:
+
+| attribute | duty |
+|---|---|
+| `replicas` | opens the replicas, and makes each a leader or a follower as the cluster state requires |
+| `fetchers` | fetches from the leaders of the partitions that this broker follows |
+| `handler` | serves the fetches of this broker's followers |
+| `keeper` | changes the ISRs of the partitions that this broker leads |
+| `throttles`, `copying` | limit the rate of replicas that catch up, as configured or adaptively |
+| `admission` | lets a new replica fetch only if it fits on the volume |
+
+The parts are built from the configuration and from persisted state, such as ISR changes whose outcome was unknown at
+the last stop. During shutdown, `hand_over` waits until other brokers have taken over this broker's partitions where
+they can.
 """
 
 from __future__ import annotations
@@ -61,6 +73,7 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
     live = live_brokers(view)
     replicas = list(_replicas_on(view, own))
     if not replicas:
+        # `spread_over` is unset until the controller has spread partitions over the brokers, which marks a new cluster.
         return view.state is None or view.state.spread_over is None
     return not all(
         is_available_without(state, own, live=live, min_isr=min_isr) for state, min_isr in replicas
@@ -191,7 +204,11 @@ def _make_replicas(
     open_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     has_bucket: bool,
 ) -> ReplicaManager:
-    """Return the replica manager. If `attempts` is None, no leader epoch is resumed."""
+    """Return the replica manager, and let it guard the truncations that the fetchers make.
+
+    `attempts` holds the ISR changes that were pending at the last stop. None means that their file is corrupt. The
+    broker then does not know which changes may have taken effect, so it resumes none of its former leader epochs.
+    """
     replicas = ReplicaManager(
         broker_id=config.broker_id,
         incarnation=volume.incarnation,
@@ -235,6 +252,7 @@ class Replication:
         """`peers` is None without an inter-broker listener, and `bootstrap` is None without a bucket. Raises DiskError."""
         self._config = config
         self._view = view
+        # Wakes `hand_over`, which clears the event before each wait. `roles_changed` sets it.
         self._roles_changed = asyncio.Event()
         # The live brokers at the last role change. If they differ, all ISRs are checked.
         self._live: Mapping[int, BrokerIdentity] = {}
@@ -309,6 +327,7 @@ class Replication:
             max_bytes=config.replica_fetch_response_max_bytes,
             may_join=self._may_join,
             limit=self.copying.leader,
+            # A quarter of the permitted lag, converted to seconds.
             full_scan_interval_max_s=config.replica_lag_time_max_ms / 4000,
         )
 
@@ -320,12 +339,16 @@ class Replication:
         """Handle a possible role change of these partitions, or of any if None."""
         self._roles_changed.set()
         live = live_brokers(self._view)
+        # A broker that has started or stopped can affect any ISR, so None makes the keeper check them all.
         self.keeper.wake(keys if live == self._live else None)
         self._live = live
         self.handler.roles_changed()
 
     def request_seal(self, log: Log, offset: int) -> None:
-        """Pass a request to `PartitionTier.request_seal` on the leader of a log, which may be this broker."""
+        """Ask the leader of a log, which may be this broker, to close its active segment so that it can be uploaded.
+
+        `offset` is passed to `PartitionTier.request_seal`. A log that is not tiered is ignored.
+        """
         partition = self.replicas.partition_of(log)
         if partition is None or partition.tier is None:
             return

@@ -1,7 +1,11 @@
-"""Reports the errors that an API keeps returning, if `api.error_causes` does not list them as the client's own.
+"""Reports the errors that an API keeps returning, as problems in the broker's status.
 
-`api.outcomes` does the same for each partition that is written to or fetched from. This module covers the other requests,
-whose failures are known only by API and error code.
+Brief errors are normal, for example while a coordinator moves. `server.problem_watch` periodically passes the counts of
+error responses to `ResponseWatch`, which reports a pair of API and error code only if its count keeps growing.
+`server.streaks` calls that a lasting *streak*. Errors that `api.error_causes` blames on the client are never reported.
+
+`api.outcomes` does the same for each partition that is written to or fetched from. This module covers the other
+requests, whose failures are known only by API and error code.
 """
 
 from __future__ import annotations
@@ -20,8 +24,12 @@ if TYPE_CHECKING:
     from strandline_broker.problems import Problems
 
 QUIET_S: Final = 7.0
-"""Longer than a coordinator waits for a commit. It is short, because one streak joins the errors of unrelated clients."""
-_BY_PARTITION: Final = frozenset((ApiKey.PRODUCE, ApiKey.FETCH))
+"""A streak ends after this long without an error.
+
+The time exceeds a coordinator's wait for a commit, so that commits which time out one after another form one streak. It
+is otherwise short, because the occasional errors of unrelated clients would also add up to one streak.
+"""
+_APIS_REPORTED_BY_PARTITION: Final = frozenset((ApiKey.PRODUCE, ApiKey.FETCH))
 
 
 def _kind_of(api: ApiKey, code: ErrorCode) -> Kind | None:
@@ -29,7 +37,7 @@ def _kind_of(api: ApiKey, code: ErrorCode) -> Kind | None:
     cause = cause_of(api, code)
     if cause.elsewhere is Blame.CLIENT:
         return None
-    if api in _BY_PARTITION and cause.at_leader is Blame.CLUSTER:
+    if api in _APIS_REPORTED_BY_PARTITION and cause.at_leader is Blame.CLUSTER:
         return None  # `api.outcomes` reports it for the partition
     return Kind.REQUESTS_FAILING if cause.elsewhere is Blame.CLUSTER else Kind.ERRORS_RETURNED
 
@@ -40,7 +48,9 @@ class ResponseWatch:
     def __init__(self, problems: Problems) -> None:
         self._problems = problems
         self._streaks: Streaks[tuple[ApiKey, ErrorCode]] = Streaks(QUIET_S)
+        # The argument `brokers` of the previous check.
         self._brokers: Hashable = None
+        # The kind and text of each problem that is currently reported.
         self._reported: set[tuple[Kind, str]] = set()
 
     def check(self, counts: ErrorCounts, brokers: Hashable, now: float) -> None:
