@@ -56,7 +56,11 @@ COMMANDS = {
 
 
 class _Root(LazyCommands):
-    """Imports the module of a command when it is called."""
+    """The `strandline` command itself, which loads each subcommand on demand and reports its errors.
+
+    Errors of all subcommands pass through `invoke`. It escapes control characters in their messages, and converts
+    CommandError to click's exception, so that the user sees a message instead of a traceback.
+    """
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
         module, _ = COMMANDS[name]

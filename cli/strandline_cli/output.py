@@ -1,4 +1,11 @@
-"""Output formats (`-o`, as in kubectl) and prompts. Commands also import the functions of `text` from here."""
+"""Output formats (`-o`, as in kubectl) and prompts. Commands also import the functions of `text` from here.
+
+The formats table and wide are for people, and each command chooses its own columns. The *machine formats* json, yaml
+and name are for scripts, and `print_object` prints them for every command. A typical command therefore ends like this:
+
+    if not print_object(output, value, names):
+        print_table(columns, rows)
+"""
 
 from __future__ import annotations
 
@@ -72,7 +79,11 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Show the result w
 
 
 def confirm(question: str, *, yes: bool, preview: Callable[[], None] = lambda: None) -> None:
-    """On a terminal, show the preview and prompt for confirmation, unless `yes` is set. Raises Abort."""
+    """Ask the user to confirm a change, and raise Abort if the user declines.
+
+    `preview` is called before the prompt, to show what will change. If `yes` is set, or if standard input is not a
+    terminal, there is neither a preview nor a prompt, and the command continues.
+    """
     if not yes and sys.stdin.isatty():
         preview()
         click.confirm(question, abort=True)
@@ -96,5 +107,7 @@ def to_yaml(value: Any) -> str:
 
     text: str = yaml.safe_dump(value, sort_keys=False, allow_unicode=True)
     if UNSAFE_IN_LINES.search(text):
+        # The text has a character that a terminal would interpret. Without `allow_unicode`, YAML escapes it, along with
+        # all other characters outside ASCII.
         text = yaml.safe_dump(value, sort_keys=False)
     return text.rstrip()

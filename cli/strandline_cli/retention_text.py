@@ -1,4 +1,9 @@
-"""Describes in words how long a setting keeps records, and which records a change deletes. Pure."""
+"""Describes in words how long a setting keeps records, and which records a change deletes.
+
+A retention limit is a bare number, so a wrong unit is easy to miss: 604800 is a week in seconds, but `retention.ms`
+reads it as about 10 minutes. Commands therefore repeat each limit in words (`retention_notes`), and warn about the
+records that a change would delete (`describe_loss`). This module only builds the sentences, and does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -42,13 +47,13 @@ def describe_loss(loss: Loss) -> str:
     hazard = loss.hazard
     match hazard.cause:
         case Cause.DELETION:
-            effect = f"this deletes {_amount(loss)}"
+            effect = f"this deletes {_affected(loss)}"
         case Cause.AGE:
-            effect = f"a retention of {duration_in_words(hazard.limit)} deletes {_amount(loss)}"
+            effect = f"a retention of {duration_in_words(hazard.limit)} deletes {_affected(loss)}"
         case Cause.SIZE:
-            effect = f"a retention of {size(hazard.limit)} per partition deletes {_amount(loss)}"
+            effect = f"a retention of {size(hazard.limit)} per partition deletes {_affected(loss)}"
         case Cause.COMPACTION:
-            effect = f"compaction removes records without a key and older values of a key, so it deletes {_amount(loss)}"
+            effect = f"compaction removes records without a key and older values of a key, so it deletes {_affected(loss)}"
         case Cause.MOVED_KEYS:
             effect = (
                 "more partitions move keys of this compacted topic to other partitions, where new values and "
@@ -61,7 +66,8 @@ def describe_loss(loss: Loss) -> str:
     return f"topic/{hazard.topic}: {effect}"
 
 
-def _amount(loss: Loss) -> str:
+def _affected(loss: Loss) -> str:
+    """Return how many records a loss affects, as the object of a sentence, such as `about 20 of its 100 records`."""
     if loss.total is None:
         return "an unknown number of records"
     if loss.is_harmless:

@@ -21,7 +21,7 @@ _TIME_UNITS = (
     ("second", 1_000),
     ("millisecond", 1),
 )
-_SHORT = {"\n": r"\n", "\r": r"\r"}
+_NAMED_ESCAPES = {"\n": r"\n", "\r": r"\r"}
 
 
 def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -63,12 +63,20 @@ def is_interactive() -> bool:
 
 
 def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
-    """Escape the characters that JSON allows but a terminal would interpret."""
+    """Escape the characters in encoded JSON that a terminal would interpret. The JSON keeps its value.
+
+    The default pattern also escapes newlines, which suits JSON on one line. Pass `UNSAFE_IN_LINES` for indented JSON,
+    whose line breaks must remain.
+    """
     return unsafe.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def printable(data: bytes | str | None) -> str:
-    """Escape untrusted text or bytes for display on one terminal line."""
+    """Escape untrusted text or bytes for display on one terminal line.
+
+    Newlines are escaped too, so a value cannot pass for another line of output. Use `safe` for a message that may have
+    several lines. None, such as the key of a record without a key, is shown as `null`.
+    """
     if data is None:
         return "null"
     text = data if isinstance(data, str) else data.decode("utf-8", "backslashreplace")
@@ -82,7 +90,7 @@ def safe(text: str) -> str:
 
 def _escape(match: re.Match[str]) -> str:
     character = match[0]
-    if character in _SHORT:
-        return _SHORT[character]
+    if character in _NAMED_ESCAPES:
+        return _NAMED_ESCAPES[character]
     code = ord(character)
     return f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}"

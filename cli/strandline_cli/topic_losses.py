@@ -1,4 +1,7 @@
-"""Decides which records a change of a topic puts at risk, and how many. Pure.
+"""Decides which records a change of a topic puts at risk, and how many. This module does no I/O.
+
+A small change of a setting can delete records permanently, so commands warn before they apply it. For example, lowering
+`retention.ms` from seven days to one day deletes the records of six days.
 
 A `TopicChange` has *hazards*: the ways in which it deletes records or separates a key from its history.
 `client.admin.loss_counts` reads what the brokers hold, and `commands.loss_warnings` prints the resulting `Loss` values.
@@ -15,10 +18,15 @@ class Cause(Enum):
     """Why records are at risk."""
 
     DELETION = auto()
+    """The topic is deleted with all its records."""
     AGE = auto()
+    """A stricter `retention.ms` applies."""
     SIZE = auto()
+    """A stricter `retention.bytes` applies."""
     COMPACTION = auto()
+    """Compaction is enabled, which keeps only the latest record of each key."""
     MOVED_KEYS = auto()
+    """A compacted topic gets more partitions, so a key's new records may no longer replace its old ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +72,9 @@ class LogSize:
     """The size of a partition. Brokers report bytes only for the part on the leader's volume."""
 
     offsets: int
+    """The number of offsets in the whole log, including those that are only in tiered storage."""
     local_offsets: int
+    """The number of offsets on the leader's volume, which take up `local_bytes`."""
     local_bytes: int
 
 
@@ -94,12 +104,19 @@ def deletions_of(change: TopicChange) -> list[Hazard]:
 
 
 def count_compacted(keys: Sequence[bytes | None]) -> int:
-    """Count the records of one partition that have no key, or whose key occurs again."""
+    """Count the records that compaction would remove, given the key of each record in one partition.
+
+    Compaction keeps one record for each distinct key, and no record without a key.
+    """
     return len(keys) - len(set(keys) - {None})
 
 
 def estimate_excess(logs: Sequence[LogSize], limit_bytes: int) -> int | None:
-    """Estimate the offsets beyond a size limit from their average size. Return None if that is not possible."""
+    """Estimate how many offsets a limit of `limit_bytes` per partition would delete from all of `logs`.
+
+    The average size of a partition's local records tells how many offsets fit into the limit. The result is None if a
+    partition has no local records to measure, or if an estimate of zero would rest on records that were not measured.
+    """
     excess = 0
     for log in logs:
         if log.local_offsets <= 0 or log.local_bytes <= 0:

@@ -1,5 +1,10 @@
 """What the pods of Mirrors and Tables share: they read their resource and its Secrets, and report to its status.
 
+A Mirror copies topics from another cluster, and a Table writes a topic to an Iceberg table. Each of these Kubernetes
+resources is served by a process in its own pod, called a *worker*. The worker starts through `serve_in_pod`, and reads
+its credentials from Secrets that are mounted as files. It then polls its resource through `ServedResource`, and writes
+a *report* of its progress and problems into the resource's status.
+
 The work does not depend on the API server. While that is unavailable, a worker continues with the last spec.
 """
 
@@ -23,6 +28,7 @@ from strandline_cluster.workers import REPORT_INTERVAL_S, WorkerKind
 logger = logging.getLogger(__name__)
 
 POLL_S: Final = 2.0
+"""The pause between two reads of the worker's resource."""
 
 
 def mounted_file(directory: Path, field: str, key: str) -> Path:
@@ -67,19 +73,23 @@ def serve_in_pod(work: Callable[[ClusterStore], Awaitable[None]]) -> None:
 
 
 class ServedResource:
-    """The resource with one name and UID. A later resource of that name gets a pod of its own."""
+    """Reads the resource that this worker serves, and writes reports to its status.
+
+    A resource that is deleted and created again keeps its name, but gets a new UID and a pod of its own. This worker
+    must not act on that resource, so both reads and writes check the UID.
+    """
 
     def __init__(
         self, store: ClusterStore, worker: WorkerKind, name: str, uid: str, urgent_fields: Sequence[str]
     ) -> None:
-        """Treat a change of `urgent_fields` as urgent, like one of a report's generation, phase or reasons."""
+        """`urgent_fields` names further fields of a report whose change `publish` must store immediately."""
         self.name = name
         self._store = store
         self._worker = worker
         self._uid = uid
         self._urgent_fields = ("observedGeneration", "phase", *urgent_fields)
         # The urgent parts of the last stored report, and its time on the event loop's clock.
-        self._published: object = None
+        self._published_urgent_parts: object = None
         self._published_at = 0.0
         self._is_store_failing = False
 
@@ -105,12 +115,18 @@ class ServedResource:
         return resource
 
     async def publish(self, report: dict[str, Any]) -> None:
-        """Store the report if an urgent part changed, or if it is due."""
+        """Write a report to the resource's status, unless it is too soon after a similar report.
+
+        To limit the load on the API server, a report is normally stored about every `REPORT_INTERVAL_S`. It is stored
+        immediately if an *urgent* part differs from the last stored report: the observed generation, the phase, the
+        reasons of the findings, or one of the worker's urgent fields. A failed write is logged, and the next call
+        retries.
+        """
         now = asyncio.get_running_loop().time()
         reasons = [entry["reason"] for entry in report["findings"]]
         urgent_parts = ([report.get(name) for name in self._urgent_fields], reasons)
         is_due = now - self._published_at >= REPORT_INTERVAL_S - POLL_S
-        if urgent_parts == self._published and not is_due:
+        if urgent_parts == self._published_urgent_parts and not is_due:
             return
         operations = [{"op": "add", "path": f"/status/{self._worker.role}", "value": report}]
         try:
@@ -125,11 +141,12 @@ class ServedResource:
         except StoreError as error:
             self._log_failure(error)
         else:
-            self._published = urgent_parts
+            self._published_urgent_parts = urgent_parts
             self._published_at = now
             self._is_store_failing = False
 
     def _log_failure(self, error: StoreError) -> None:
+        """Log only the first failure since the last stored report, so that an outage does not flood the log."""
         if not self._is_store_failing:
             logger.warning("cannot read or update %s %s; retrying: %s", self._worker.kind, self.name, error)
         self._is_store_failing = True

@@ -1,5 +1,10 @@
 """The hand-written codec for Metadata, versions 0 to 13, which clients request right after ApiVersions.
 
+A client sends Metadata to learn the addresses of the brokers and the leader of each partition. The handler reads the
+request with `decode_metadata`. The response is built from the inside out: `encode_partition`, then `encode_topic`, then
+`encode_metadata_response`. Each outer step accepts the inner part either as a named tuple or as bytes that were encoded
+earlier. `wire.primitives` explains flexible versions, compact types and tagged fields.
+
 Encoding thousands of partitions takes milliseconds, so callers cache the results. An encoded topic (`encode_topic`) is
 valid until the topic changes. A whole frame can be reused for another request with `with_correlation_id`.
 
@@ -47,7 +52,9 @@ _pack_bool = struct.Struct(">?").pack
 _pack_partition_v7 = struct.Struct(">hiii").pack  # error code, index, leader id, leader epoch
 _pack_partition_v0 = struct.Struct(">hii").pack  # the same without the leader epoch
 _NO_TAGS: Final = b"\x00"
+"""An empty block of tagged fields, which ends each structure in flexible versions."""
 _Topics = list[tuple[bytes, str | None]]
+"""The (topic id, name) of each requested topic; see `MetadataRequest.topics`."""
 
 
 class MetadataRequest(NamedTuple):
@@ -60,7 +67,9 @@ class MetadataRequest(NamedTuple):
     """
     allow_auto_topic_creation: bool
     include_cluster_authorized_operations: bool
+    """Whether the client wants to know which operations its ACLs allow on the cluster."""
     include_topic_authorized_operations: bool
+    """The same for each topic in the response."""
 
 
 class MetadataBroker(NamedTuple):
@@ -105,6 +114,7 @@ def decode_metadata(frame: memoryview, body_offset: int, version: int) -> Metada
             topics, pos = _read_topics_flexible(frame, body_offset, version)
         else:
             topics, pos = _read_topics_legacy(frame, body_offset, version)
+        # A request before version 4 has no flag, and always allows a missing topic to be created.
         allow_auto_creation = True
         if version >= 4:
             allow_auto_creation = frame[pos] != 0
@@ -124,6 +134,7 @@ def decode_metadata(frame: memoryview, body_offset: int, version: int) -> Metada
 
 
 def _read_topics_flexible(frame: memoryview, pos: int, version: int) -> tuple[_Topics | None, int]:
+    """Return the requested topics, or None for all topics, and the position after the array."""
     count, pos = read_compact_length(frame, pos)
     if count < 0:
         return None, pos  # all topics
@@ -144,6 +155,11 @@ def _read_topics_flexible(frame: memoryview, pos: int, version: int) -> tuple[_T
 
 
 def _read_topics_legacy(frame: memoryview, pos: int, version: int) -> tuple[_Topics | None, int]:
+    """Read the topics of a request before version 9, with the same result as `_read_topics_flexible`.
+
+    Version 0 requests all topics with an empty array and forbids null. Later versions request all topics with null, and
+    an empty array then means no topics.
+    """
     count, pos = read_array_length(frame, pos, element_size=2)
     if count < 0 and version == 0:
         raise DecodeError("null array")

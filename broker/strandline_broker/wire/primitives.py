@@ -29,9 +29,13 @@ NO_UUID: Final = bytes(16)
 """The zero UUID stands for "none" on the wire."""
 Buffer = bytes | bytearray | memoryview
 _MAX_VARINT_SHIFT = 28
+"""The bit position of the fifth byte of a varint, which is the last byte that a 32-bit value needs."""
 _MAX_STRING_BYTES = 0x7FFF
+"""The longest string that an int16 length can describe. The encoders apply the limit to compact strings, too."""
 _MAX_CACHED_STRINGS = 4096
+"""The number of entries at which a cache of encoded strings is emptied, so that it cannot grow without limit."""
 _MAX_CACHED_STRING_BYTES = 256
+"""The longest encoded string that is cached. A topic name has at most 249 bytes, so every valid name fits."""
 _ONE_BYTE_VARINTS: Final = tuple(bytes((value,)) for value in range(0x80))
 
 
@@ -103,7 +107,11 @@ def read_array_length(buf: Buffer, pos: int, element_size: int) -> tuple[int, in
 
 
 def _decode_invalid_utf8(data: Buffer) -> str:
-    """Decode invalid UTF-8 with U+FFFD, as Kafka does. The result must still fit into a response or a stored record."""
+    """Decode a string that is not valid UTF-8, and replace the invalid bytes with U+FFFD, as Kafka does.
+
+    U+FFFD takes three bytes, so the string can grow. The broker may have to write the string into a response or a
+    stored record later, so this raises DecodeError if the result is too long to encode.
+    """
     text = str(data[: _MAX_STRING_BYTES + 1], "utf-8", "replace")
     if len(text.encode()) > _MAX_STRING_BYTES:
         raise DecodeError(f"string of {len(data)} bytes that are not UTF-8")
@@ -270,7 +278,11 @@ def encode_compact_nullable_string(value: str | None) -> bytes:
 
 
 def with_correlation_id(frame: bytes, correlation_id: int) -> bytes:
-    """Return a cached response frame (with its length prefix) for another request."""
+    """Return a copy of a cached response frame that responds to another request.
+
+    A frame begins with four bytes of length and four bytes of correlation id, by which the client matches the response
+    to its request. Only the correlation id is replaced.
+    """
     return frame[:4] + INT32.pack(correlation_id) + frame[8:]
 
 
@@ -283,6 +295,9 @@ class ErrorNotingBuffer(bytearray):
 
 
 class EncodedRow(bytes):
-    """A pre-encoded element of a response array. See `cold.encode_row`."""
+    """An element of a response array that is already encoded, as `cold.encode_row` returns it.
+
+    The type tells the writers of `wire.schema` to copy these bytes into the response unchanged.
+    """
 
     __slots__ = ()

@@ -1,5 +1,12 @@
 """The hand-written codec for Produce, versions 3 to 13, which is on the hottest path.
 
+A producer sends Produce to append record batches to partitions. The handler reads the request with `decode_produce`,
+fills in one `ProduceResult` for each partition, and passes the results to `encode_produce_response`. The messages nest
+as follows:
+
+    request:   transactional id, acks, timeout, [topic, [partition index, records]]
+    response:  [topic, [partition index, error code, offsets, error details]], throttle time
+
 Records are never copied. The decoded request holds writable slices of the frame, so the log can patch offsets in place. The
 slices are valid as long as the frame is.
 
@@ -107,9 +114,12 @@ class ProduceResult:
     index: int
     error_code: int
     base_offset: int
+    """The offset that the log assigned to the first record of the batch."""
     append_time_ms: int
+    """The broker's timestamp for the records, if the topic uses LogAppendTime."""
     log_start_offset: int
     rejection: Rejection | None
+    """The details that accompany `error_code`, or None if there are none."""
 
     def fail(self, error_code: int) -> None:
         """Report an error instead of the batch's offset and append time."""
@@ -138,6 +148,11 @@ def decode_produce(frame: memoryview, body_offset: int, version: int) -> Produce
 
 
 def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceRequest:
+    """Decode a request of version 9 or later.
+
+    `topic_count`, `count` and `length` hold compact lengths as they are on the wire: 0 means null, and any other value
+    is the real number plus one. `partitions_left` is what remains of `MAX_PARTITIONS`, which all topics share.
+    """
     frame_size = len(frame)
     if frame[pos] == 0:
         transactional_id = None
@@ -199,6 +214,7 @@ def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceReques
 
 
 def _decode_legacy(frame: memoryview, pos: int) -> ProduceRequest:
+    """Decode a request before version 9, in which lengths have a fixed size and -1 means null."""
     frame_size = len(frame)
     transactional_id, pos = read_nullable_string(frame, pos)
     acks, timeout_ms = _unpack_acks_and_timeout(frame, pos)
@@ -238,6 +254,7 @@ def _decode_legacy(frame: memoryview, pos: int) -> ProduceRequest:
 
 
 def _bad_count(count: int) -> DecodeError:
+    """Return the error for an array whose number of elements is negative or exceeds `MAX_PARTITIONS`."""
     if count < 0:
         return DecodeError("null or negative array")
     return DecodeError(f"more than {MAX_PARTITIONS} partitions in one request")
@@ -303,14 +320,17 @@ def _encode_flexible(
     else:
         append(b"\x00")
     body = b"".join(parts)
+    # The frame length includes the header: four bytes of correlation id and one byte for its empty tagged fields.
     return _pack_flexible_prefix(len(body) + 5, correlation_id, 0) + body
 
 
 @lru_cache(maxsize=1024)
 def _single_partition_layout(version: int, key: TopicKey) -> tuple[Callable[..., bytes], int, bytes]:
-    """Return the packer, the length prefix and the topic's fields of a flexible response with one plain row.
+    """Prepare the encoding of a flexible response that has one partition and no `Rejection`.
 
-    A plain row has no `Rejection`. librdkafka sends each batch in its own request, so most responses have this shape.
+    librdkafka sends each batch in its own request, so most responses have this shape. For a given topic, such a
+    response has a fixed size, so one `struct` call can encode it. The result is that function, the value of the frame's
+    length prefix, and the encoded bytes that name the topic.
     """
     topic = b"\x02" + _encode_key(version, key) + b"\x02"  # compact arrays of one topic and one partition
     layout = struct.Struct(f">iix{len(topic)}sihqqq3sxix")  # each x is an empty block of tagged fields

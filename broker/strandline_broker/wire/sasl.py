@@ -1,5 +1,9 @@
 """The codecs for SaslHandshake and SaslAuthenticate. A broker is a server to its clients and a client to its peers.
 
+Authentication has two steps. In SaslHandshake, the client names a mechanism, such as SCRAM-SHA-256. The two sides then
+exchange *tokens* in one or more SaslAuthenticate requests. A token is a message of the mechanism, and this module
+treats it as opaque bytes.
+
 The server side supports SaslHandshake 0-1 and SaslAuthenticate 0-2, and encodes whole frames. The client side sends
 SaslHandshake 1 and SaslAuthenticate 2. It handles only bodies, because `net.peers` adds the headers.
 
@@ -32,12 +36,15 @@ from strandline_broker.wire.primitives import (
     skip_tagged_fields,
 )
 
+# The versions that a broker sends when it authenticates to a peer.
 HANDSHAKE_VERSION: Final = 1
 AUTHENTICATE_VERSION: Final = 2
+# The first versions of SaslAuthenticate with compact types, and with a session lifetime in the response (KIP-368).
 _FIRST_FLEXIBLE: Final = 2
 _FIRST_WITH_LIFETIME: Final = 1
 _pack_prefix = struct.Struct(">ii").pack  # frame length, correlation id
 _NO_TAGS: Final = b"\0"
+"""An empty block of tagged fields."""
 
 
 def decode_sasl_handshake(frame: memoryview, body_offset: int) -> str:
@@ -55,7 +62,7 @@ def encode_sasl_handshake_response(correlation_id: int, error_code: int, mechani
 
 
 def decode_sasl_authenticate(frame: memoryview, body_offset: int, version: int) -> bytes:
-    """Return a copy of the token. Raises DecodeError."""
+    """Return a copy of the token in a SaslAuthenticate request. Raises DecodeError."""
     try:
         if version >= _FIRST_FLEXIBLE:
             length, start = read_compact_length(frame, body_offset)

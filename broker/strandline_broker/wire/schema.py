@@ -1,5 +1,10 @@
 """Compiles Kafka's message schemas into readers and writers, for the APIs without a hand-written codec.
 
+Callers get the codec of a message from `struct_of`. They decode with `read_message`, which returns a dataclass, and
+encode with `Struct.write`, which takes a mapping from field names to values. A field that the mapping omits gets its
+default, and a field that only other versions have is ignored. A handler can therefore build one mapping for all
+versions of its response.
+
 kio provides the schemas as one frozen dataclass per message and version, generated from Kafka's definitions. kio's reader
 is unsafe for network input because it allocates whatever a length field claims, so twenty bytes can kill the process. Its
 writer requires complete entities of exact types. Both directions are therefore compiled here from the dataclasses, and the
@@ -71,9 +76,11 @@ _ERRORS: Final = {int(code): code for code in ErrorCode}
 MAX_MESSAGE_BYTES: Final = 128 << 20
 """Maximum size of an encoded message. Handlers whose responses may approach it reject parts of the request earlier."""
 Writer = Callable[[bytearray, Any], None]
+"""A function that appends the encoding of a value to a buffer."""
 _NULL_STRING: Final = INT16.pack(-1)
 _NULL_BYTES: Final = INT32.pack(-1)
 _COMPACT_NULL: Final = b"\x00"
+# By Kafka type, the value of a field whose schema names no default. See `implicit_default` for the other types.
 _IMPLICIT_DEFAULTS: Final[dict[str | None, object]] = {
     "string": "",
     "bytes": b"",
@@ -92,10 +99,15 @@ NEVER_NULL: Final = frozenset(
 )
 """Response arrays that are sent as empty instead of null, because clients iterate over them although they are nullable."""
 _ENCODING_FAULTS: Final = (struct.error, TypeError, AttributeError, ValueError, OverflowError)
+"""What writers raise for a value of the wrong type or range. `Struct.write` converts these to EncodeError."""
 
 
 class Cursor:
-    """A position in a message, and how many more array elements it may hold."""
+    """The state of decoding one message: the buffer, the position in it, and the remaining budget.
+
+    The *budget* is the number of array elements that the rest of the message may still have. All arrays of the message
+    share it, so nested arrays cannot multiply the limit of `MAX_ELEMENTS`.
+    """
 
     __slots__ = ("budget", "buf", "pos")
 
@@ -136,6 +148,7 @@ class Cursor:
 
 
 Reader = Callable[[Cursor], Any]
+"""A function that decodes the value at a cursor, and advances the cursor past the value."""
 
 
 # --- readers ---
@@ -445,6 +458,7 @@ class Field(NamedTuple):
     write: Writer
     default: object
     encoded_default: bytes
+    """`default` as it is on the wire, encoded once so that an omitted field costs only a copy."""
     struct: Struct | None
     """The structure of the field or of its array elements, or None for a primitive type."""
 
@@ -584,7 +598,11 @@ class Struct:
         out += encode_uvarint(count) + block
 
     def _ignore_field_of_other_version(self, name: str) -> None:
-        """Ignore a field that only other versions have. Raises EncodeError if no version has it."""
+        """Check a field name that this version lacks, and add it to `dropped` so that it is checked only once.
+
+        A caller may pass the fields of all versions. A name that no version has is a mistake in the caller, so it
+        raises EncodeError.
+        """
         for version in sorted(_versions(self.api_key), reverse=True):
             if version == self.version:
                 continue

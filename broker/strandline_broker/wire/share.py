@@ -1,5 +1,11 @@
 """The hand-written codecs for ShareFetch and ShareAcknowledge, versions 1 and 2.
 
+The members of a share group read the same partitions together, like the consumers of a queue (KIP-932). ShareFetch
+*acquires* records, which locks them for one member for a limited time. The member then *acknowledges* each record, in
+its next ShareFetch or in a ShareAcknowledge request. The *acknowledge type* tells the outcome, such as accept, release
+or reject. A *renewal* extends the lock instead. The broker remembers the partitions of a member in a *share session*,
+so a request lists only the changes.
+
 A share consumer makes one of these round trips for every few hundred records. As in Fetch, records are never copied: a
 response is a list of parts, some of which are file ranges.
 
@@ -36,7 +42,6 @@ MAX_ACKNOWLEDGE_TYPES: Final = 4_000_000
 
 TopicIdPartition = tuple[bytes, int]
 """A topic id in its 16 bytes on the wire, and a partition index. `problems.PartitionId` has the id as a UUID."""
-"""(topic id, partition index)"""
 AcknowledgementBatch = tuple[int, int, bytes]
 """(first offset, last offset, acknowledge types). There is one type for all offsets, or one for each."""
 AcquiredRecords = tuple[int, int, int]
@@ -65,19 +70,29 @@ class ShareRequest(NamedTuple):
     group_id: str | None
     member_id: str | None
     session_epoch: int
+    """The request's sequence number in the share session. 0 opens a session, and -1 closes it."""
     is_renewal: bool
+    """Whether the acknowledgements include renewals."""
     partitions: dict[TopicIdPartition, list[AcknowledgementBatch]]
     forgotten: Sequence[TopicIdPartition] = ()
+    """The partitions to remove from the share session."""
     max_wait_ms: int = 0
     min_bytes: int = 0
     max_bytes: int = 0
     max_records: int = 0
     batch_size: int = 0
     acquire_mode: int = 0
+    """0 lets the broker exceed `max_records` to complete a batch, and 1 makes the limit strict (KIP-1206)."""
 
 
 class PartitionResult:
-    """One partition of a response. `leader` is the (id, epoch) hint of KIP-951."""
+    """The outcome for one partition, which the handler fills in while it serves a request.
+
+    A ShareFetch request both acknowledges and fetches, and each part can fail separately: `acknowledge_error` is for
+    the acknowledgements, and `error` for the fetch. `records` holds whole batches, and `acquired` tells which of their
+    offsets are locked for the member. `leader` is the (id, epoch) of the current leader, for a client that must switch
+    to it (KIP-951).
+    """
 
     __slots__ = ("acknowledge_error", "acquired", "error", "leader", "records")
 
@@ -90,7 +105,11 @@ class PartitionResult:
 
 
 class _Reader:
-    """Reads the fields of one request in order."""
+    """Reads the fields of one request in order.
+
+    The reader also counts what it reads, and raises DecodeError once the request as a whole exceeds `MAX_ELEMENTS` or
+    `MAX_ACKNOWLEDGE_TYPES`.
+    """
 
     __slots__ = ("_elements_left", "_frame", "_position", "_types_left")
 
@@ -253,6 +272,7 @@ def encode_share_fetch_response(_version: int, correlation_id: int, response: Sh
         fields.append(_NO_TAGS)
     fields += (encode_endpoint_array(response.endpoints), _NO_TAGS)
     parts.append(b"".join(fields))
+    # The prefix contains the length of the frame, so it is encoded last. The first part is always bytes.
     parts[0] = _encode_prefix(correlation_id, response, sum(map(len, parts))) + parts[0]  # type: ignore[operator]  # bytes
     return parts
 
