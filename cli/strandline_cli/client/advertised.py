@@ -1,5 +1,9 @@
 """Detects a cluster whose bootstrap address works while the addresses that its brokers advertise do not.
 
+A Kafka client uses the *bootstrap* address only to request metadata. The metadata *advertises* an address for each
+broker, and the client sends all further requests there. `connection.Target` calls `require_reachable` right after it
+has received the metadata, so that the command fails early and explains why.
+
 This happens behind `kubectl port-forward`, an SSH tunnel or a changed Docker port. A Kafka client retries such addresses
 forever, so a command would appear to hang.
 """
@@ -16,7 +20,9 @@ from itertools import islice
 import click
 
 _TIMEOUT_S = 10.0
+"""How long to wait for any of the test connections to succeed."""
 _MAX_PROBES = 16
+"""The most brokers to test. Each test connection needs a thread."""
 
 Address = tuple[str, int]
 
@@ -31,7 +37,11 @@ def explain_unreachable(broker_id: int, address: str, reason: str) -> str:
 
 
 def require_reachable(bootstrap: str, brokers: Mapping[int, Address]) -> None:
-    """Raise ClickException if no broker accepts a connection at its advertised address."""
+    """Raise ClickException if no broker accepts a TCP connection at its advertised address.
+
+    `bootstrap` is the comma-separated list of addresses that has just worked. One reachable broker is enough, because
+    this check looks for a wrong network path, not for a broker that is down.
+    """
     advertised = {broker_id: format_address(host, port) for broker_id, (host, port) in brokers.items()}
     if not advertised:
         return
@@ -52,7 +62,10 @@ def format_address(host: str, port: int) -> str:
 
 
 def _connect_to_any(brokers: Mapping[int, Address]) -> tuple[int, str] | None:
-    """Return None as soon as one connection succeeds, or else a broker's id and the reason for its failure."""
+    """Connect to all brokers in parallel, and return None as soon as one connection succeeds.
+
+    If none succeeds in time, return the id of one broker and the reason for its failure, for the error message.
+    """
     results: queue.SimpleQueue[tuple[int, str] | None] = queue.SimpleQueue()
 
     def connect(broker_id: int) -> None:
@@ -67,6 +80,7 @@ def _connect_to_any(brokers: Mapping[int, Address]) -> tuple[int, str] | None:
     for broker_id in brokers:
         threading.Thread(target=connect, args=(broker_id,), daemon=True).start()
     deadline = time.monotonic() + _TIMEOUT_S
+    # This is the result if no thread reports before the deadline.
     failure: tuple[int, str] | None = (min(brokers), "timed out")
     for _ in brokers:
         try:

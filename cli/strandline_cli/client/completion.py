@@ -1,4 +1,9 @@
-"""Shell completion of the names of topics, groups and brokers."""
+"""Shell completion of the names of topics, groups and brokers.
+
+When the user presses Tab, the shell runs `strandline`, and click calls the callback that `names_of` returns. The names
+of topics and brokers of a local `strandline dev` cluster are read from its data directory. All other names are
+requested from the brokers.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +57,7 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
 
 
 def _fetch_names(target: Target, kind: str) -> list[str]:
+    """Request the names of `topics`, `groups` or `brokers` from the running cluster."""
     if kind == "groups":
         return _group_names(target.admin())
     metadata = target.metadata()
@@ -65,7 +71,8 @@ def _group_names(admin: AdminClient) -> list[str]:
 
     listed = admin.list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S).result(_COMPLETION_TIMEOUT_S)
     names = [group.group_id for group in listed.valid]
-    # Only librdkafka's older call lists share groups, without a protocol type. It fails if any broker is down.
+    # `list_consumer_groups` omits share groups. The older `list_groups` includes them, with an empty protocol type.
+    # That call fails if any broker is down, and then only the consumer groups are offered.
     with contextlib.suppress(KafkaException):
         others: list[Any] = admin.list_groups(timeout=_COMPLETION_TIMEOUT_S)
         names += [group.id for group in others if not group.protocol_type]
@@ -73,12 +80,16 @@ def _group_names(admin: AdminClient) -> list[str]:
 
 
 async def _stored_names(data_dir: Path, kind: str) -> list[str]:
+    """Read the names of `topics` or `brokers` from the store in a data directory, without contacting a broker.
+
+    Each broker has a Lease there. Each topic has one or more PartitionSets, so a topic's name may occur several times.
+    """
     from strandline_cluster.model import LEASE, PARTITION_SET, BrokerLease, PartitionSet
 
     async with open_store(data_dir) as store:
         if kind == "brokers":
             leases, _ = await store.list(LEASE)
             return [str(BrokerLease.from_object(obj).broker_id) for obj in leases]
-        partition_sets, _ = await store.list(PARTITION_SET)
-        slices = [PartitionSet.from_object(obj) for obj in partition_sets]
-    return [slice_.topic_name for slice_ in slices if not slice_.deleting]
+        objects, _ = await store.list(PARTITION_SET)
+        partition_sets = [PartitionSet.from_object(obj) for obj in objects]
+    return [partition_set.topic_name for partition_set in partition_sets if not partition_set.deleting]

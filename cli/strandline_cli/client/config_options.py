@@ -1,4 +1,11 @@
-"""The options `--config` and `--unset`, which change the configs of topics and groups."""
+"""The options `--config` and `--unset`, which change the configs of topics and groups.
+
+A command adds the options with `config_option` and `unset_option`. `parse_changes` turns their values into one mapping,
+and `incremental_changes` turns that mapping into the entries of a request. For example:
+
+    --config retention.ms=7d --unset cleanup.policy
+    {"retention.ms": "604800000", "cleanup.policy": None}
+"""
 
 from __future__ import annotations
 
@@ -47,7 +54,11 @@ def unset_option(command: Command) -> Command:
 
 
 def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
-    """Return the values of `--config` by key. Raises UsageError."""
+    """Return the values of `--config` by key, with durations and sizes converted to numbers. Raises UsageError.
+
+    This also prints to standard error: a warning for each value that is ambiguous, and a note that repeats each
+    retention limit in words, so that the user notices a wrong unit.
+    """
     from strandline_operator.controller.losses import ambiguous_settings
 
     config = {}
@@ -70,6 +81,7 @@ def parse_changes(assignments: Sequence[str], unset: Sequence[str]) -> dict[str,
 
 
 def _config_name(text: str) -> str:
+    """Return the name of a config without surrounding blanks. Raises UsageError if it is empty or not UTF-8."""
     check_encoding(text)
     if not text.strip():
         raise click.UsageError("the name of a config must not be empty")

@@ -1,5 +1,10 @@
 """Connects commands to a cluster as Kafka clients.
 
+librdkafka connects in the background and retries silently, so a wrong address or password would appear only as a
+timeout. This module therefore sends a *probe*, a harmless request, as soon as it has created an admin client or a
+producer. It collects the connection errors that librdkafka reports in the meantime, and turns them into a message with
+the next step.
+
 A command receives a `Target` from `options.cluster_options`. The `Target` creates connected clients: an admin client, a
 producer or a consumer. It also explains why a connection failed, whereas `results` explains the errors of requests.
 
@@ -42,7 +47,10 @@ _CONNECT_TIMEOUT_S = 15.0
 _FIRST_PROBE_S = 0.5
 """Timeout of the first request that tests a new connection. Later attempts double it."""
 _MAX_RESPONSE_BYTES = 272 << 20
-"""Room for the largest batch that a broker stores. The default of librdkafka is below the default size of a request."""
+"""The response size that a consumer accepts at least, which has room for the largest batch that a broker stores.
+
+With the default of librdkafka, a consumer could not fetch every batch that a broker accepts by default.
+"""
 BOOTSTRAP_SERVERS = "bootstrap.servers"
 # librdkafka reads the first four bytes of an HTTP response as the size of a Kafka response.
 _HTTP_RESPONSE = f"Invalid response size {int.from_bytes(b'HTTP')}"
@@ -66,7 +74,11 @@ class _NullLogger:
 
 @dataclass(frozen=True)
 class Target:
-    """A cluster to connect to. `server` is None for the cluster of `data_dir`."""
+    """A cluster to connect to, and the factory of the clients for that cluster.
+
+    `server` has the bootstrap addresses that the user gave. If it is None, the target is the local `strandline dev`
+    cluster in `data_dir`, and the addresses are read from that directory.
+    """
 
     server: str | None
     data_dir: Path
@@ -125,7 +137,8 @@ class Target:
     def unreachable(self) -> str:
         """Return advice if a connection to an advertised address failed, or else an empty string.
 
-        This polls the clients, because librdkafka delivers errors to `failures` only during a poll.
+        The advice begins with a semicolon, so the caller can append it to an error message. This polls the clients,
+        because librdkafka delivers errors to `failures` only during a poll.
         """
         for client in self.clients:
             client.poll(0)
@@ -214,6 +227,7 @@ class Target:
             consumer.close()
 
     def _create(self, kind: Callable[[dict[str, Any]], T], settings: Mapping[str, Any]) -> T:
+        """Create a client of the class `kind`, and keep it in `clients`. Raises ClickException for an invalid setting."""
         config = {
             "client.id": "strandline",
             **settings,
@@ -229,9 +243,12 @@ class Target:
         return client
 
     def _connect(self, client: Any, *probes: Callable[[float], T], bootstrap_only: bool = False) -> T:
-        """Call the probes in turn, with growing timeouts, and return the first result. Raises ClickException.
+        """Wait until the client is connected, and return the result of the first probe that succeeds.
 
-        A *probe* sends a request with the given timeout, and so shows whether the client is connected.
+        Each probe sends a request with the timeout that it is given. The probes are called in turn, with growing
+        timeouts. This raises ClickException after `connect_timeout_s`, or earlier if a retry cannot help.
+        `bootstrap_only` means that the caller needs only the bootstrap address, so unreachable advertised addresses are
+        no reason to give up.
         """
         from confluent_kafka import KafkaException
 
@@ -271,12 +288,18 @@ class Target:
         )
 
     def _explain_connection_failure(self, error: KafkaError) -> str:
+        """Return the message for a failed connection, with its cause and the next step.
+
+        `error` is the error of the last probe, which is often only a timeout. The latest entry of `failures` is more
+        specific, so it is preferred.
+        """
         from confluent_kafka import KafkaError as Kafka
 
         # ALL_BROKERS_DOWN only summarizes the other errors, so it is not a cause.
         causes = [failure for failure in self.failures if failure.code() != Kafka._ALL_BROKERS_DOWN]
         cause = causes[-1] if causes else error
         reason = _reason(cause.str())
+        # The client attempted SASL, and the broker responded with an empty list of mechanisms.
         if re.search(r"supported mechanisms:\s*(\(n/a\))?$", reason):
             reason = "this listener does not use SASL"
             step = "use the port of a SASL listener, or set security.protocol to PLAINTEXT or SSL"
@@ -297,7 +320,11 @@ def _reason(text: str) -> str:
 
 
 async def _stored_addresses(data_dir: Path, protocol: str) -> str:
-    """Return the addresses of the listener that is named after the protocol, or else those of PLAINTEXT."""
+    """Return the bootstrap addresses of the local cluster in `data_dir`. Raises ClickException if it is not running.
+
+    Each broker records its listeners in a Lease, which it holds while it runs. This uses the listener whose name is
+    `protocol`, the client's `security.protocol`. If no broker has such a listener, it uses PLAINTEXT.
+    """
     from strandline_cli.store import summary
     from strandline_cluster.model import LEASE
 

@@ -2,6 +2,12 @@
 
 Offsets overstate the number of records: transaction markers, aborted records and compacted records have offsets, too.
 Kafka's protocol has no request for the number of records, so these functions need permission to read the topic.
+
+For example, a transaction with three records takes the offsets 0 to 3, because its commit marker has an offset. A group
+at offset 3 has received everything, although the end offset is 4. `lags` reads offset 3, finds no record, and reports 0.
+
+`locate` finds the last records of a partition in the same way. `find_older` and `sample_keys` examine timestamps and
+keys. All of them read through `_scan`.
 """
 
 from __future__ import annotations
@@ -34,13 +40,16 @@ if TYPE_CHECKING:
 
 # Limits on how much one command reads to compute lag. Offsets that were not read count as records.
 _LAG_RECORDS: Final = 20_000
+"""The records to read in one pass over the partitions, divided evenly among the partitions."""
 _LAG_RECORDS_PER_PARTITION: Final = 2_000
 _LAG_BYTES: Final = 64 << 20
 _LAG_ROUNDS: Final = 10
+"""The most passes. A partition needs several if groups have offsets in it that are far apart."""
 _LAG_TIMEOUT_S: Final = 15
 _MIN_WINDOW: Final = 16
 """The fewest offsets that a backward search reads in each round after its first."""
-_SETTINGS: Final = {
+# Consumer settings for short reads: report the end of a partition, wait only briefly, and fetch little ahead.
+_SCAN_SETTINGS: Final = {
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
     "fetch.queue.backoff.ms": 10,
@@ -55,13 +64,16 @@ def _scan(
     visit: Callable[[Partition, int, Message], bool],
     timeout_s: float,
 ) -> Iterator[Partition]:
-    """Call `visit` with partition, offset and message of each record in `ranges`, until it returns False for a partition.
+    """Read a range of offsets in each partition, and call `visit` with partition, offset and message of each record.
 
-    Yields each partition whose range was read completely. Raises ClickException.
+    `visit` returns whether it wants more records of that partition. This generator yields each partition whose range
+    was read completely, and it reads only while the caller iterates. It raises ClickException for a permanent error, or
+    if no partition makes progress for `timeout_s`.
     """
     from confluent_kafka import TopicPartition
 
     pending = {partition for partition, offsets in ranges.items() if offsets}
+    # An empty range is complete without any reading.
     yield from ranges.keys() - pending
     if not pending:
         return
@@ -101,9 +113,13 @@ def locate(
     position: Position,
     on_clamp: Callable[[str], None],
 ) -> dict[Partition, int]:
-    """Return the offset of a position in each partition. `-N` is the Nth last record that a consumer can receive.
+    """Return the offset of a position in each partition. Raises ClickException.
 
-    Without permission to read a topic, `-N` counts offsets. For `on_clamp`, see `resolve`. Raises ClickException.
+    This differs from `resolve` only for a position such as `-10`. `resolve` subtracts 10 from the end offset, which may
+    leave fewer than ten records. This function reads the partition to find the tenth last record. If the user may not
+    read a topic, the result of `resolve` is used.
+
+    `on_clamp` receives a message if the position is outside a partition's range, so that the nearest end is used.
     """
     clamps: list[str] = []
     offsets = resolve(admin, partitions, position, clamps.append)
@@ -117,7 +133,7 @@ def locate(
     # If a log start is unknown, the search may go back to offset 0.
     log_starts = dict.fromkeys(readable, 0) | known_offsets(admin, readable, "earliest")
     ends = list_offsets(admin, log_starts, "latest", committed=target.reads_committed)
-    with target.consumer(_SETTINGS) as consumer:
+    with target.consumer(_SCAN_SETTINGS) as consumer:
         tails = _find_tails(consumer, log_starts, ends, count)
     if tails.too_short and not clamps:
         on_clamp(
@@ -176,7 +192,11 @@ def _find_tails(
 def find_older(
     target: Target, admin: AdminClient, starts: Mapping[Partition, int], time_ms: int
 ) -> dict[Partition, int]:
-    """Return each partition's first record from before a time, within `LOOKAHEAD_OFFSETS`. Raises ClickException."""
+    """Return the offset of each partition's first record with a timestamp before `time_ms`.
+
+    Timestamps need not rise with offsets, so an older record can follow a newer one. The search begins at `starts` and
+    covers at most `LOOKAHEAD_OFFSETS` offsets. A partition without such a record is omitted. Raises ClickException.
+    """
     ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
     ranges = {partition: range(starts[partition], end)[:LOOKAHEAD_OFFSETS] for partition, end in ends.items()}
     older_offsets: dict[Partition, int] = {}
@@ -186,13 +206,17 @@ def find_older(
             older_offsets[partition] = offset
         return partition not in older_offsets
 
-    with target.consumer(_SETTINGS) as consumer:
+    with target.consumer(_SCAN_SETTINGS) as consumer:
         list(_scan(consumer, ranges, visit, RECORD_TIMEOUT_S))
     return older_offsets
 
 
 def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Partition, list[bytes | None]]:
-    """Return a digest of each of the first keys in each range, or None for no key. Raises ClickException."""
+    """Read the first records of each range, and return their keys, so that the caller can count duplicates.
+
+    A key is returned as its SHA-256 digest, which has a fixed size, and a missing key as None. Reading stops at
+    `_LAG_RECORDS` or `_LAG_BYTES`, so the result may cover only a part of a range. Raises ClickException.
+    """
     limit = max(_LAG_RECORDS // len(ranges), 1)
     bytes_left = _LAG_BYTES
     digests: dict[Partition, list[bytes | None]] = defaultdict(list)
@@ -204,7 +228,7 @@ def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Parti
         digests[partition].append(None if key is None else hashlib.sha256(key).digest())
         return len(digests[partition]) < limit and bytes_left > 0
 
-    with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
+    with target.consumer({**_SCAN_SETTINGS, "isolation.level": "read_committed"}) as consumer:
         list(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
     return digests
 
@@ -217,8 +241,10 @@ def lags(
 ) -> dict[tuple[Partition, int], int]:
     """Return the number of records from each (partition, offset) to the partition's end. Raises ClickException.
 
-    A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read, or
-    in a partition whose earliest offset is unknown.
+    The lag is the distance to the end offset, minus the offsets that a read shows to have no record. A small lag is
+    read completely, and is exact. Offsets that are not read count as records, so the result is only an upper limit for
+    a large lag, for a topic that the user may not read, and for a partition whose earliest offset is unknown. A
+    partition that is not in `ends` is omitted.
     """
     lag_by_position = {(partition, offset): 0 for partition, offset in positions if partition in ends}
     lagging = [(partition, offset) for partition, offset in lag_by_position if offset < ends[partition]]
@@ -240,7 +266,7 @@ def lags(
 
     skipped_counts: dict[tuple[Partition, int], int] = {}
     if starts_to_read:
-        with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
+        with target.consumer({**_SCAN_SETTINGS, "isolation.level": "read_committed"}) as consumer:
             try:
                 _count_skipped(consumer, starts_to_read, stops, skipped_counts)
             except click.ClickException as error:

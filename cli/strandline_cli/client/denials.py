@@ -1,5 +1,11 @@
 """Names the user and the missing permission in authorization errors.
 
+Three steps produce a message such as "User:alice needs the permission Write on the topic":
+
+1. The decorator `needs` declares which operation a command performs on each type of resource.
+2. `remember_user` records the client settings when the command starts.
+3. After a denial, `advice` combines both. It finds them in click's context, so callers need not pass them along.
+
 Most Kafka responses carry only an error code, so each command declares the permissions that it needs. The text uses
 only what the client knows already, so it does not reveal whether a resource exists.
 """
@@ -20,6 +26,7 @@ _SETTINGS: Final = "strandline.settings"
 _NEEDS: Final = "strandline.needs"
 # The names of a tenant's users begin with its prefix, which by default is its namespace and a dot.
 _TENANT_USER: Final = re.compile(r"User:([a-z0-9-]+\.)[^@]+")
+# By error name, the type of the resource that was denied, spelled as a keyword argument of `needs`.
 _RESOURCES: Final = {
     "TOPIC_AUTHORIZATION_FAILED": "topic",
     "GROUP_AUTHORIZATION_FAILED": "group",
@@ -48,7 +55,12 @@ def remember_user(ctx: click.Context, settings: Mapping[str, str]) -> None:
 
 
 def advice(error_name: str, message: str = "") -> str | None:
-    """Return the missing permission for an error such as TOPIC_AUTHORIZATION_FAILED, unless `message` names it."""
+    """Return what the user can do about an error such as TOPIC_AUTHORIZATION_FAILED, or None if there is no advice.
+
+    `message` is the broker's own text. If it already names the missing permission, the advice does not repeat it. If
+    the user's name looks like that of a tenant's user, the advice also mentions the prefix that the tenant's resources
+    need. An error that is not about authorization gets no advice.
+    """
     resource = _RESOURCES.get(error_name)
     if resource is None:
         return None

@@ -1,6 +1,8 @@
 """Reads and writes JSON without changing a digit of any number.
 
 Other parsers convert numbers to floats, which rounds large ids and amounts and turns 19.90 into 19.9.
+`loads` instead keeps the text of each number in a `Number`, and `dumps` writes that text back. A command can therefore
+parse a record and write it again without altering its data.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ class Number:
 
 
 def _reject_constant(name: str) -> NoReturn:
+    """Reject NaN and Infinity, which Python's parser accepts although JSON does not allow them."""
     raise ValueError(f"{name} is not a JSON number")
 
 
@@ -49,10 +52,12 @@ def loads(data: bytes, *, unique_names: bool = False) -> Any:
 
 
 def dumps(value: Any) -> bytes:
-    """Return compact UTF-8 JSON. Raises ValueError."""
+    """Return compact UTF-8 JSON, in which each `Number` appears as its original text. Raises ValueError."""
     import orjson
 
     try:
+        # orjson would write a dataclass as an object. The option makes it pass each `Number` to the function instead,
+        # and a Fragment is copied into the output as it is.
         return orjson.dumps(
             value, lambda number: orjson.Fragment(number.text), orjson.OPT_PASSTHROUGH_DATACLASS
         )

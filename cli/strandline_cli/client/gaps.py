@@ -1,5 +1,10 @@
 """Tells why a reader gets no records for some offsets of a partition. This module does no I/O.
 
+A *gap* is a run of offsets without records. A reader that meets a gap must decide whether to continue or to report
+missing data. It collects the boundaries of the partition in an `Extent`, and `explain` derives the `Cause` from where
+the gap lies, as the diagram below shows. A *manifest* is the list of a partition's segments in the bucket of tiered
+storage.
+
 Offsets without records are normal in a compacted topic, so a gap alone proves nothing. A log start that has moved proves
 nothing either: if a broker has lost its oldest records in the bucket, ListOffsets and OFFSET_OUT_OF_RANGE report the
 offset after the loss, exactly as after a deletion. Only a *successful* fetch, or a manifest, has the true log start.
@@ -36,9 +41,13 @@ class Extent(NamedTuple):
     """The offsets that a partition has."""
 
     log_start: int
-    """From a successful fetch or a manifest."""
+    """The first offset that has not been deleted. It must come from a successful fetch or a manifest."""
     readable_from: int
-    """The earliest offset of ListOffsets. Request it before `log_start`, or a deletion in between looks like a loss."""
+    """The first offset that the broker can serve, which ListOffsets reports as the earliest offset.
+
+    Request it before `log_start`. In the other order, a deletion between the two requests would put this offset after
+    `log_start`, and the deleted records would appear to be lost.
+    """
     end: int
     """The high watermark, or the end of a manifest."""
 
@@ -81,7 +90,11 @@ def first_gap(wanted: range, extent: Extent) -> Gap | None:
 
 
 def unavailable_in(wanted: range, extent: Extent) -> Gap | None:
-    """Return the wanted offsets that are unavailable, for a reader that starts wherever the log does."""
+    """Return the wanted offsets that belong to the log but cannot be read, or None if there are none.
+
+    This suits a reader that starts at the beginning of the log, wherever that is. Such a reader does not miss the
+    deleted offsets before the log start, so they are ignored.
+    """
     gap = first_gap(range(max(wanted.start, extent.log_start), wanted.stop), extent)
     return gap if gap is not None and gap.cause is Cause.UNAVAILABLE else None
 

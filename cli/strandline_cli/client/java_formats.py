@@ -1,4 +1,10 @@
-"""Parsers for two text formats of Java clients: properties files and the value of `sasl.jaas.config`. Pure.
+"""Parsers for two text formats of Java clients: properties files and the value of `sasl.jaas.config`.
+
+`client.settings` uses them so that the configuration of an existing Java client works unchanged. The second format,
+JAAS, holds the credentials, and is itself the value of a property:
+
+    security.protocol=SASL_SSL
+    sasl.jaas.config=ScramLoginModule required username="alice" password="secret";
 
 Both may contain passwords, so errors never quote the input.
 """
@@ -14,6 +20,8 @@ _BLANKS: Final = " \t\f"
 _ENTRY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
 _PROPERTY_ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 _JAAS_ESCAPES: Final = {**_PROPERTY_ESCAPES, "a": "\a", "b": "\b", "v": "\v"}
+# The alternatives, line by line: blanks or a comment; quoted text; punctuation or a bare word; a quote that is never
+# closed.
 _JAAS_TOKEN: Final = re.compile(
     r"""
     \s+ | //[^\r\n]* | /\*.*?\*/
@@ -41,7 +49,11 @@ def parse_properties(text: str) -> dict[str, str]:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield each entry with its last line number. An odd number of trailing backslashes continues a line."""
+    """Yield the text of each entry, with the number of its last line. Blank lines and comments are skipped.
+
+    A line that ends with a backslash continues on the next line. Two backslashes are an escaped backslash, so only an
+    odd number of them continues the line.
+    """
     pending, number = "", 0
     for number, line in enumerate(re.split(r"\r\n|\r|\n", text), 1):
         line = line.lstrip(_BLANKS)
@@ -89,6 +101,7 @@ class _Token(NamedTuple):
 def parse_jaas(text: str) -> LoginModule:
     """Parse `Module flag name=value ...;`. The final semicolon is optional. Raises ValueError."""
     tokens = _split_jaas(text)
+    # To check the grammar with one regular expression, reduce the tokens to a string, their *shape*.
     # The shape has a `w` for each word. For example, `Module required user="a";` has the shape `www=w;`.
     shape = "".join(token.text if token.is_punctuation else "w" for token in tokens)
     match = re.fullmatch(r"(w{0,2})(?:w=w)*;*", shape)

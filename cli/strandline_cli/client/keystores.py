@@ -1,5 +1,10 @@
 """Converts the keystores and truststores of Java clients (PEM, PKCS12 and JKS) to the PEM text that librdkafka takes.
 
+A *truststore* has the certificates with which a client verifies brokers. A *keystore* has the client's own private key
+and its certificate *chain*, which leads from the key's certificate to its issuers. `client.settings` calls
+`read_truststore` and `read_keystore` when a properties file names such stores. The `cryptography` package reads PKCS12,
+but not Java's own format JKS, so this module parses JKS itself.
+
 The content decides the format, as in Java, where the default type JKS also opens PKCS12 files. Keys stay in memory.
 """
 
@@ -24,8 +29,10 @@ _PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1---
 _JKS_MAGIC: Final = bytes.fromhex("feedfeed")
 _JCEKS_MAGIC: Final = bytes.fromhex("cececece")
 _JKS_DIGEST_SALT: Final = b"Mighty Aphrodite"
+"""The fixed text that Java includes in a JKS file's integrity digest."""
 _JKS_KEY_ALGORITHM: Final = bytes.fromhex("060a2b060104012a02110101")  # OID 1.3.6.1.4.1.42.2.17.1.1
 _JKS_KEY_ENTRY: Final = 1
+"""The tag of an entry with a private key. Any other entry is a trusted certificate."""
 _SHA1_BYTES: Final = 20
 # OpenSSL's trust settings, which follow the certificate: SEQUENCE { SEQUENCE { id-kp-serverAuth } }.
 _TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c300a06082b06010505070301")
@@ -68,7 +75,12 @@ def read_keystore(data: bytes, password: str | None, key_password: str | None) -
 
 
 def as_trust_anchors(pem: str) -> str:
-    """Mark each certificate as trusted for servers. OpenSSL otherwise accepts only self-signed CAs as anchors."""
+    """Return PEM text in which each certificate is marked as trusted for the verification of servers.
+
+    A *trust anchor* is a certificate at which the verification of a chain may end. Java accepts every certificate of a
+    truststore as an anchor. Without the mark, OpenSSL accepts only a self-signed one, so trusting an intermediate CA
+    would fail.
+    """
 
     def marked(block: re.Match[str]) -> str:
         if block[1] != "CERTIFICATE":
@@ -83,6 +95,11 @@ def _pem(label: str, der: bytes) -> str:
 
 
 def _open(data: bytes, password: str | None, key_password: str | None, *, with_key: bool) -> _Store:
+    """Detect the format of a store and read it. Raises ValueError.
+
+    `password` protects the store as a whole, and `key_password` protects the private key in a JKS or PEM store.
+    `with_key` is False for a truststore. The key of a JKS or PEM store is then not decrypted, so it needs no password.
+    """
     try:
         if data.startswith(_JKS_MAGIC):
             return _open_jks(data, password, key_password, with_key=with_key)
@@ -123,6 +140,8 @@ def _open_pkcs12(data: bytes, password: str | None) -> _Store:
         )
     except ValueError:
         raise ValueError("is not a PEM, JKS or PKCS12 store, or its password is wrong") from None
+    # The other certificates are an unordered list, so build the chain by following each certificate to its issuer. An
+    # issuer is removed once it is used, which ends the loop at a self-signed certificate.
     chain: list[x509.Certificate] = []
     issuers = {certificate.subject: certificate for certificate in others}
     link = key_certificate

@@ -1,4 +1,9 @@
-"""Queries that many commands start with: whether a topic exists, and which permissions the user has."""
+"""Queries that many commands start with: whether a topic exists, and which permissions the user has.
+
+Some commands can do without a permission. For example, a lag is more exact if the user may read the topic. Simply
+trying the operation would make the broker log a denial. Such commands instead request the user's *authorized
+operations*, which the broker reports with the description of a topic or of the cluster (KIP-430).
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,7 @@ if TYPE_CHECKING:
 
 
 _PERMISSION_TIMEOUT_S = 5.0
+"""Shorter than the usual timeout, so that a controller that is down does not delay the command for long."""
 
 
 def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:
@@ -62,7 +68,10 @@ def find_topic(admin: AdminClient, name: str) -> Any:
 def no_topic(
     client: AdminClient | Producer, name: str, *, advise_creation: bool = False
 ) -> UnknownTopicError:
-    """Return the error for a topic that does not exist."""
+    """Return the error for a topic that does not exist, with a suggestion if another topic has a similar name.
+
+    This requests the list of topics from the cluster. `advise_creation` adds the command that creates the topic.
+    """
     from strandline_cluster.validation.schema import did_you_mean
 
     # The topic may have been created since the failed request, and must not be suggested in place of itself.

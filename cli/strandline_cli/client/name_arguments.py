@@ -1,4 +1,9 @@
-"""Decorators that add the names of topics, groups or brokers to a command, and the checks of those names."""
+"""Decorators that add the names of topics, groups or brokers to a command, and the checks of those names.
+
+Users who know kubectl write `strandline topics describe orders`, and users who know Kafka's scripts write `--topic
+orders`. Each decorator accepts both forms, with a positional argument and a hidden option. It merges and checks their
+values, so the command sees only the result.
+"""
 
 from __future__ import annotations
 
@@ -40,13 +45,14 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
     def add(command: Command) -> Command:
         @functools.wraps(command)
         def run(*args: Any, words: Sequence[str], more: Sequence[str], **options: Any) -> Any:
-            # `words` are the positional arguments, and `more` are the values of the hidden option.
+            # click passes the positional arguments as `words`, and the values of the hidden option as `more`.
             given = list(words)
             for text in more:
                 if kind == "topic":
                     given += text.split(",")  # Kafka's scripts accept a comma-separated list of topics.
                 else:
                     given.append(text)  # A group's name may contain commas.
+            # Remove the kind in any of kubectl's spellings: singular or plural, with or without an API group.
             names = [re.sub(rf"^{kind}s?(\.[\w.]+)?/", "", name, flags=re.IGNORECASE) for name in given]
             for name in names:
                 check_name(kind, name)
@@ -65,7 +71,11 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
 
 
 def topic_argument(command: Command) -> Command:
-    """Add the TOPIC argument, which may also be given as `--topic`, and pass it as `topic`."""
+    """Add the TOPIC argument, which may also be given as `--topic`, and pass it as `topic`.
+
+    The command also receives `others`, the positional arguments after the topic. If `--topic` is used, all positional
+    arguments are in `others`.
+    """
 
     @functools.wraps(command)
     def run(*args: Any, words: tuple[str, ...], topic: str | None, **options: Any) -> Any:

@@ -32,6 +32,7 @@ class Option(click.Option):
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
         """Register the option's names and its aliases."""
+        # click uses `opts` both for parsing and for the help, so the aliases are added only during this call.
         shown = self.opts
         self.opts = [*shown, *self.aliases]
         try:
@@ -41,7 +42,12 @@ class Option(click.Option):
 
 
 def cluster_options(command: Command) -> Command:
-    """Add the options that select a cluster, and pass them as `target`."""
+    """Add the options that select a cluster, and pass the cluster to the command as `target`.
+
+    The decorator also improves two errors of the command with what only the target knows. If an unknown topic was
+    deleted and can be undeleted, the message says so. If a broker did not respond, the message tells whether its
+    advertised address is unreachable.
+    """
 
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> Any:
@@ -67,7 +73,11 @@ def cluster_options(command: Command) -> Command:
 
 
 def _warn_about_default_cluster(ctx: click.Context, target: Target) -> None:
-    """Warn if a properties file selects neither a cluster nor a listener. A failed export leaves such an empty file."""
+    """Warn if a properties file has neither an address nor a security protocol, and no option selects a cluster.
+
+    The user probably meant another cluster, but the command will act on the local one. This happens when a command that
+    should have written the file failed and left it empty.
+    """
     has_default_data_dir = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.DEFAULT
     uses_default_cluster = not target.server and has_default_data_dir
     path = ctx.params["properties"]
@@ -116,7 +126,16 @@ _CLUSTER_OPTIONS = (
 
 
 def target_of(ctx: click.Context) -> Target:
-    """Return the cluster that a command's options select. Raises CommandError or UsageError."""
+    """Return the cluster that a command's options select. Raises CommandError or UsageError.
+
+    The first of these sources that is present decides:
+
+    1. `--server` on the command line.
+    2. `--data-dir` on the command line.
+    3. `bootstrap.servers` in `--property` or in the properties file.
+    4. The environment variable STRANDLINE_SERVER.
+    5. The default data directory.
+    """
     server, data_dir, assignments, properties = map(ctx.params.get, _CLUSTER_PARAMETERS)
     try:
         settings, optional = client_settings.load(properties, assignments or ())
@@ -125,7 +144,7 @@ def target_of(ctx: click.Context) -> Target:
     server_of_settings = settings.pop(BOOTSTRAP_SERVERS, None)
     is_server_typed = ctx.get_parameter_source("server") is click.core.ParameterSource.COMMANDLINE
     is_data_dir_typed = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
-    # The command line overrides the properties file, which overrides the environment.
+    # Unless the user typed --server, `server` is None or comes from the environment, so other sources override it.
     if not is_server_typed:
         if is_data_dir_typed:
             server = None

@@ -1,4 +1,19 @@
-"""Parses positions in a topic (`beginning`, `2026-12-24T18:00`, `15m`) and resolves them to offsets."""
+"""Parses positions in a topic (`beginning`, `2026-12-24T18:00`, `15m`) and resolves them to offsets.
+
+A *position* is what a user writes after `--from` or `--to`. It applies to every partition, and usually means a
+different offset in each. `parse` turns the text into a `Position` without contacting the cluster. `resolve` then
+requests the offsets from the brokers.
+
+    beginning, end            the first offset, or the offset after the last record
+    42                        that offset
+    -10                       ten offsets before the end
+    18:00, 2026-12-24T18:00   the first record at or after that time
+    15m, PT15M                the same, for the time 15 minutes ago
+    @1798135200000            the same, for a time since 1970
+
+There are two ways to request offsets. `list_offsets` retries, and fails if a partition keeps failing. `known_offsets`
+omits such partitions, which suits a *view*: a command that only displays the state of the cluster.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +50,7 @@ _VIEW_TIMEOUT_S: Final = 10.0
 # The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
 _NS_PER_UNIT_BY_DIGITS: Final = {10: 10**9, 13: 10**6, 16: 10**3, 19: 1}
 _EPOCH_MS_FROM_2001_TO_2100: Final = range(10**12, 4_102_444_800_000)
+"""The times that `reject_time` considers plausible when a user gives a large number as an offset."""
 # The durations that Java accepts. They have no months or years, whose lengths vary.
 _ISO_DURATION: Final = re.compile(
     r"p(?=.*\d)(?:(\d{1,9})d)?(?:t(?=\d)(?:(\d{1,9})h)?(?:(\d{1,9})m)?(?:(\d{1,12}(?:[.,]\d{1,9})?)s)?)?",
@@ -115,7 +131,10 @@ def parse_kafka_time(text: str, now_ms: int) -> Position:
 
 
 def number_as_time(position: Position) -> Position:
-    """Return an offset that has the digits of a time since 1970 as that time, as rpk reads it. Others are unchanged."""
+    """Reinterpret an offset as a time since 1970 if it has 10, 13, 16 or 19 digits, as rpk does.
+
+    Any other position is returned unchanged.
+    """
     if position.kind is not Kind.OFFSET:
         return position
     epoch_ms = _epoch_ms(position.number)
@@ -153,7 +172,7 @@ def _timestamp_ms(text: str, now_ms: int, zone: tzinfo | None) -> int:
 
 
 def warn_about_months(text: str) -> None:
-    """Warn about an age such as `1M`."""
+    """Warn about an age such as `1M`, which the user may mean as one month but which is parsed as one minute."""
     if re.fullmatch(r"\s*\d+M\s*", text):
         warn(f"{text} means minutes, not months; write days instead, as in 30d")
 
@@ -275,7 +294,11 @@ def _request_offsets(
     *,
     committed: bool,
 ) -> dict[Partition, Future[Any]]:
-    """Make one call for each batch, and wait for all results or the timeout."""
+    """Request the offsets of partitions, and return each partition's future after waiting for at most the timeout.
+
+    Each of `batches` is a list of partitions that share one call to librdkafka. A returned future may have failed, or
+    may still be pending.
+    """
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
@@ -335,7 +358,8 @@ def _resolve_offset(
         wanted = dict.fromkeys(ends, position.number)
 
     log_starts = known_offsets(admin, ends, "earliest")
-    # A negative offset must be clamped, so it needs the earliest offset. Any other offset is usable without it.
+    # `known_offsets` omits a partition whose earliest offset is not available. A non-negative offset can still be used
+    # unchecked. A negative offset is invalid and must be raised to the earliest offset, so insist on a response for it.
     needs_log_start = [partition for partition in wanted.keys() - log_starts.keys() if wanted[partition] < 0]
     log_starts |= list_offsets(admin, needs_log_start, "earliest")
 

@@ -1,4 +1,10 @@
-"""Reads the results of librdkafka's clients, and turns their errors into a ClickException that names the next step."""
+"""Reads the results of librdkafka's clients, and turns their errors into a ClickException that names the next step.
+
+An admin request returns a future. A command passes the future to `result_of`, after testing it with `is_error` if the
+command expects a particular error. A consumer instead receives errors as events among its records, and passes them to
+`is_end`. `NoResponseError` and `UnknownTopicError` have their own types because `options.cluster_options` catches them
+and adds advice.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +23,7 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
+# By librdkafka's name of an error, the advice that `explain` appends to the error's text.
 _NEXT_STEPS = {
     "TOPIC_ALREADY_EXISTS": "show it with: strandline topics describe NAME",
     "NON_EMPTY_GROUP": "stop its consumers first",
@@ -63,7 +70,11 @@ def failed(message: str, error: KafkaError) -> click.ClickException:
 
 
 def is_error(future: Future[Any], *codes: int) -> bool:
-    """Wait for a request, and return whether it failed with one of the error codes."""
+    """Wait for a request, and return whether it failed with one of the error codes.
+
+    The result is False if the request succeeds, fails with another error, or is still pending after `TIMEOUT_S`. A
+    later call of `result_of` reports those failures.
+    """
     from confluent_kafka import KafkaException
 
     try:
@@ -83,7 +94,11 @@ def explain(error: KafkaError) -> str:
 
 
 def is_end(partition: tuple[str, int], error: KafkaError) -> bool:
-    """Return whether a consumer's error event is the end of a partition. Raises ClickException if it is permanent."""
+    """Classify a consumer's error event, and return whether it marks the end of a partition.
+
+    librdkafka reports the end of a partition as an error. False means that the error is transient, so the caller should
+    continue to poll. A permanent error raises ClickException.
+    """
     from confluent_kafka import KafkaError as Kafka
 
     # librdkafka looks for the coordinator even of a consumer that joins no group. For a member of a group, the

@@ -1,5 +1,13 @@
 """Translates the settings of `--properties` and `--property` for librdkafka. They may have Java's names or librdkafka's.
 
+Users should be able to pass the properties file of an existing Java client, although the commands use librdkafka. The
+translation has two stages:
+
+1. `load` merges the file with the command line, and rewrites Java's settings: JAAS credentials, keystores, TLS
+   versions and assignors.
+2. `create_client` passes the result to librdkafka. If librdkafka rejects an *optional* setting, it removes that setting
+   and retries. A setting is optional if it comes only from the file and is not about security.
+
 A properties file is often shared with other programs, so a setting that librdkafka rejects is skipped. A security
 setting is skipped only if it cannot affect which brokers the client trusts or how it authenticates.
 """
@@ -24,13 +32,16 @@ T = TypeVar("T")
 
 _MAX_FILE_BYTES: Final = 4 << 20
 _TOKEN_REREAD_S: Final = 60
+"""The lifetime that is reported for an OAuth token from a file, so that librdkafka requests the token again."""
 _TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105 - the name of a setting
 # Java's `String.trim`, which Kafka applies to every value.
 _TRIMMED: Final = "".join(map(chr, range(0x21)))
 _QUOTED: Final = re.compile(r"""(["']).*\1""", re.DOTALL)
 SECURITY: Final = ("ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl.")
-# Other users of a machine can see the arguments of its processes.
+"""The prefixes of security settings, which are never optional."""
+# Settings that are rejected on the command line, because other users of a machine can see the arguments of a process.
 _SECRET: Final = re.compile(r"password|secret|jaas|token|\.pem$|ssl\.(keystore\.)?key$")
+# Settings that are dropped from a properties file without a warning.
 _SKIPPED: Final = re.compile(
     r"""
     # Java's choice of implementation, and its timing.
@@ -80,7 +91,7 @@ class Settings(NamedTuple):
 
 def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
     """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises CommandError."""
-    return combine(path, _assigned(assignments))
+    return combine(path, _parse_assignments(assignments))
 
 
 def combine(path: Path | None, typed: Mapping[str, str]) -> Settings:
@@ -110,17 +121,17 @@ def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
         return
     for name in values:
         is_synonym = _OTHER_NAMES.get(name) == wanted
-        is_similar = bool(difflib.get_close_matches(_dotted(name), [wanted], cutoff=_SIMILAR))
+        is_similar = bool(difflib.get_close_matches(_in_kafka_spelling(name), [wanted], cutoff=_SIMILAR))
         if is_synonym or is_similar:
             raise CommandError(f"the client setting {name} is not supported; write {wanted}")
 
 
-def _dotted(name: str) -> str:
+def _in_kafka_spelling(name: str) -> str:
     """Return a setting of kafka-python, Spring or an environment file in Kafka's spelling."""
     return re.sub(r"^(spring\.)?kafka\.", "", re.sub(r"[-_\s]", ".", name.lower()))
 
 
-def _assigned(assignments: Iterable[str]) -> dict[str, str]:
+def _parse_assignments(assignments: Iterable[str]) -> dict[str, str]:
     """Parse the `KEY=VALUE` arguments of `--property`. Raises CommandError."""
     values: dict[str, str] = {}
     for assignment in assignments:
@@ -187,7 +198,7 @@ def _warn_about_foreign_spellings(values: Mapping[str, str]) -> None:
     for name in values:
         if name.startswith(SECURITY):
             continue
-        kafka_name = _dotted(name)
+        kafka_name = _in_kafka_spelling(name)
         if kafka_name.startswith(SECURITY) and kafka_name not in values:
             warn(
                 f"the client setting {name} is ignored; Kafka's names are in lower case with dots, as in sasl.username"
@@ -195,7 +206,10 @@ def _warn_about_foreign_spellings(values: Mapping[str, str]) -> None:
 
 
 def _remove_unused_layers(values: dict[str, str]) -> None:
-    """Remove `ssl.*` and `sasl.*` if `security.protocol` does not use them. Java ignores those settings, too."""
+    """Remove `ssl.*` if `security.protocol` does not use TLS, and `sasl.*` if it does not use SASL.
+
+    Java ignores those settings, so a file that works with a Java client may contain them.
+    """
     protocol = values.get("security.protocol", "PLAINTEXT").upper()
     for name in list(values):
         layer = name.partition(".")[0].upper()
@@ -213,6 +227,11 @@ def _reject_config_providers(values: Mapping[str, str]) -> None:
 
 
 def _translate_assignors(values: dict[str, str]) -> None:
+    """Replace Java's class names in `partition.assignment.strategy` with librdkafka's names.
+
+    Classes that librdkafka lacks are dropped. If it lacks all of them, the names stay, so that librdkafka rejects the
+    setting.
+    """
     strategy = values.get("partition.assignment.strategy", "")
     if "Assignor" not in strategy:
         return
@@ -230,6 +249,7 @@ def _translate_assignors(values: dict[str, str]) -> None:
 
 
 def _translate_sasl(values: dict[str, str]) -> None:
+    """Replace Java's `sasl.jaas.config` with librdkafka's settings for a password or for OAuth. Raises ValueError."""
     try:
         module, options = parse_jaas(values.pop("sasl.jaas.config", ""))
     except ValueError as error:
@@ -253,6 +273,11 @@ def _translate_sasl(values: dict[str, str]) -> None:
 
 
 def _translate_oauth(values: dict[str, str], options: Mapping[str, str]) -> None:
+    """Set librdkafka's OAuth settings from Java's settings and the JAAS `options`. Raises ValueError.
+
+    A token URL that begins with `file:` names a file with a ready token, which `_use_token_file` handles. Any other URL
+    is an endpoint from which librdkafka requests tokens itself.
+    """
     if _TOKEN_URL not in values:
         raise ValueError(f"sasl.jaas.config: OAuth needs {_TOKEN_URL}")
     if not values[_TOKEN_URL].startswith("file:"):
@@ -297,14 +322,14 @@ def translate_stores(values: dict[str, str]) -> None:
     from strandline_cli.client import keystores
 
     password = values.pop("ssl.truststore.password", None)
-    trusted = _store(
+    trusted = _pop_and_read_store(
         values, "truststore", ["certificates"], lambda data: keystores.read_truststore(data, password)
     )
     if trusted is not None and "ssl.ca.location" not in values:
         values.setdefault("ssl.ca.pem", trusted)
     keystore_password = values.pop("ssl.keystore.password", None)
     key_password = values.get("ssl.key.password")
-    chain_and_key = _store(
+    chain_and_key = _pop_and_read_store(
         values,
         "keystore",
         ["key", "certificate.chain"],
@@ -315,8 +340,14 @@ def translate_stores(values: dict[str, str]) -> None:
         values.pop("ssl.key.password", None)
 
 
-def _store(values: dict[str, str], kind: str, inline: list[str], read: Callable[[bytes], T]) -> T | None:
-    """Remove the settings of a store, which is a file or `inline` PEM text, and return what `read` finds in it."""
+def _pop_and_read_store(
+    values: dict[str, str], kind: str, inline: list[str], read: Callable[[bytes], T]
+) -> T | None:
+    """Remove a store's settings from `values`, and return what `read` finds in the store. Raises ValueError.
+
+    `kind` is `truststore` or `keystore`. Java takes a store either from the file in `ssl.<kind>.location`, or from PEM
+    text in the settings whose suffixes `inline` lists. The text takes precedence. The result is None if neither is set.
+    """
     location = values.pop(f"ssl.{kind}.location", "")
     text = "".join(values.pop(f"ssl.{kind}.{name}", "") for name in inline)
     if not (location or text):
@@ -334,7 +365,9 @@ def create_client(
     """Create a librdkafka client, without the `optional` settings that it rejects. Raises CommandError."""
     from confluent_kafka import KafkaException
 
-    with _resources(dict(config)) as remaining:
+    own_config = dict(config)
+    _use_token_file(own_config)
+    with _with_trust_anchors(own_config) as remaining:
         while True:
             try:
                 return kind(dict(remaining))
@@ -368,14 +401,31 @@ def _remove_invalid_setting(config: dict[str, Any], optional: frozenset[str], re
     raise CommandError(f"{reason}; see --property and --properties")
 
 
-@contextlib.contextmanager
-def _resources(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield `config` with a callback for a token file, and with a CA file in which intermediate CAs are trust anchors."""
+def _use_token_file(config: dict[str, Any]) -> None:
+    """If the OAuth token URL names a file, replace it in `config` with a callback that reads the file.
+
+    Java reads a token from a `file:` URL itself, whereas librdkafka needs the callback. Raises CommandError.
+    """
     if config.get(_TOKEN_URL, "").startswith("file:") and "sasl.oauthbearer.method" not in config:
         token_file = Path(unquote(urlsplit(config.pop(_TOKEN_URL)).path))
         extensions = dict(re.findall(r"([^,=]+)=([^,]*)", config.pop("sasl.oauthbearer.extensions", "")))
-        _token(token_file)  # reports a missing file now, instead of as a timeout
-        config["oauth_cb"] = lambda _: (_token(token_file), time.time() + _TOKEN_REREAD_S, "", extensions)
+        _read_token(token_file)  # reports a missing file now, instead of as a timeout
+        # The callback returns the token, its expiry time, a principal name (left empty) and the SASL extensions.
+        config["oauth_cb"] = lambda _: (
+            _read_token(token_file),
+            time.time() + _TOKEN_REREAD_S,
+            "",
+            extensions,
+        )
+
+
+@contextlib.contextmanager
+def _with_trust_anchors(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield `config` with its CA certificates moved to a temporary file that marks each of them as trusted.
+
+    The mark lets a user trust an intermediate CA, as in Java; see `keystores.as_trust_anchors`. The caller must create
+    the client inside the `with` block, while the file exists. Raises CommandError.
+    """
     authorities, location = config.get("ssl.ca.pem", ""), Path(config.get("ssl.ca.location", ""))
     if not authorities and not location.is_file():
         yield config
@@ -394,7 +444,7 @@ def _resources(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield config | {"ssl.ca.location": file.name}
 
 
-def _token(path: Path) -> str:
+def _read_token(path: Path) -> str:
     try:
         return _file_bytes(path).decode().strip()
     except ValueError as error:

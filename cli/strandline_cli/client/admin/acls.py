@@ -1,4 +1,9 @@
-"""Queries and changes ACLs."""
+"""Queries and changes ACLs.
+
+An ACL allows or denies one operation to one principal, on the resources that match a pattern. Commands work with `Acl`
+values, which spell each field as Kafka's tools do, and this module converts them for the requests. Listing and creating
+use librdkafka. Deleting uses the project's own client, `ProtocolAdmin`, for the reason given in `delete_acls`.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +47,11 @@ class Acl:
         return self.resource_name in (name, "*")
 
     def affects(self, operation: str) -> bool:
-        """Return whether the ACL allows or denies an operation. Only Allow rules imply other operations."""
+        """Return whether the ACL allows or denies an operation.
+
+        An ACL applies to its own operation, and `All` applies to every operation. An Allow rule also covers the
+        operations that it implies: allowing Read allows Describe, but denying Read does not deny Describe.
+        """
         operations = [operation, "All"]
         if self.permission == "Allow":
             implying = acl.IMPLIED_BY.get(acl.Operation.parse(operation), ())
@@ -73,7 +82,8 @@ def list_acls(admin: AdminClient) -> list[Acl]:
         AclPermissionType.ANY,
     )
     bindings = result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
-    # librdkafka turns an error response into an empty list.
+    # librdkafka turns an error response into an empty list, so a denied request looks like a cluster without ACLs.
+    # The user's permissions on the cluster tell the two cases apart.
     if not bindings:
         cluster = result_of(
             admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
@@ -84,11 +94,11 @@ def list_acls(admin: AdminClient) -> list[Acl]:
         Acl(
             entry.principal,
             # librdkafka calls the cluster resource BROKER.
-            "Cluster" if entry.restype is ResourceType.BROKER else _name(entry.restype),
+            "Cluster" if entry.restype is ResourceType.BROKER else _to_kafka_name(entry.restype),
             entry.name,
-            _name(entry.resource_pattern_type),
-            _name(entry.operation),
-            _name(entry.permission_type),
+            _to_kafka_name(entry.resource_pattern_type),
+            _to_kafka_name(entry.operation),
+            _to_kafka_name(entry.permission_type),
             entry.host,
         )
         for entry in bindings
@@ -105,18 +115,22 @@ def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
         ResourceType,
     )
 
-    unknown = [rule.operation for rule in acls if _constant(rule.operation) not in AclOperation.__members__]
+    unknown = [
+        rule.operation for rule in acls if _to_librdkafka_name(rule.operation) not in AclOperation.__members__
+    ]
     if unknown:
         raise click.ClickException(f"librdkafka cannot create an ACL for the operation {unknown[0]}")
     bindings = {
         rule: AclBinding(
-            ResourceType["BROKER" if rule.resource_type == "Cluster" else _constant(rule.resource_type)],
+            ResourceType[
+                "BROKER" if rule.resource_type == "Cluster" else _to_librdkafka_name(rule.resource_type)
+            ],
             rule.resource_name,
-            ResourcePatternType[_constant(rule.pattern_type)],
+            ResourcePatternType[_to_librdkafka_name(rule.pattern_type)],
             rule.principal,
             rule.host,
-            AclOperation[_constant(rule.operation)],
-            AclPermissionType[_constant(rule.permission)],
+            AclOperation[_to_librdkafka_name(rule.operation)],
+            AclPermissionType[_to_librdkafka_name(rule.permission)],
         )
         for rule in acls
     }
@@ -160,16 +174,18 @@ def delete_acls(admin: ProtocolAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     ]
     results = admin.send(ApiKey.DELETE_ACLS, {"filters": filters}).filter_results
     for rule, result in zip(known, results, strict=True):
+        # The response has an error code for the filter as a whole, and one for each ACL that the filter matched.
         for part in (result, *result.matching_acls):
             if part.error_code:
                 failures[rule] = error_of(part.error_code, part.error_message).message
     return failures
 
 
-def _constant(name: str) -> str:
-    """Convert a name such as `DescribeConfigs` to librdkafka's `DESCRIBE_CONFIGS`. `_name` is the inverse."""
+def _to_librdkafka_name(name: str) -> str:
+    """Convert a name such as `DescribeConfigs` to librdkafka's `DESCRIBE_CONFIGS`."""
     return re.sub(r"\B([A-Z])", r"_\1", name).upper()
 
 
-def _name(value: Enum) -> str:
+def _to_kafka_name(value: Enum) -> str:
+    """Convert a constant of librdkafka such as `DESCRIBE_CONFIGS` to Kafka's `DescribeConfigs`."""
     return value.name.title().replace("_", "")

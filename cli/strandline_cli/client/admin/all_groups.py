@@ -1,4 +1,13 @@
-"""One interface to groups of all types. librdkafka serves consumer groups, and our own client serves share groups."""
+"""Lets commands treat consumer groups and share groups alike.
+
+A *consumer group* assigns each partition to one member, and stores a committed offset for the partition. In a *share
+group*, members read the same partitions together and acknowledge single records. Its *start offset*, before which every
+record is finished, takes the place of the committed offset.
+
+The two types need different requests. librdkafka sends those for consumer groups, and the project's own client,
+`ProtocolAdmin`, sends those for share groups. `AllGroups` chooses the client by the type of the group. A command gets
+an instance from `connect`.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +48,11 @@ class AllGroups:
         self._protocol = protocol
 
     def list_all(self) -> tuple[dict[str, GroupListing], list[str]]:
-        """Return the groups of all types by name, and the reasons why some may be missing."""
+        """Return the groups of all types by name, and the reasons why some may be missing.
+
+        Each broker lists only the groups that it coordinates. If a broker fails, the groups of the other brokers are
+        still returned.
+        """
         consumer_groups, errors = groups.list_groups(self._admin)
         try:
             other_groups, other_errors = groups.list_other_groups(self._protocol)
@@ -85,7 +98,7 @@ class AllGroups:
         return described
 
     def dropped_records(self, group: Group, partitions: Collection[Partition]) -> dict[Partition, int]:
-        """See `share_groups.dropped_records`."""
+        """Return how many records a share group has dropped in each partition since the partition's leader started."""
         return share_groups.dropped_records(self._protocol, group.name, partitions)
 
     def get(self, name: str) -> Group | None:
@@ -93,7 +106,8 @@ class AllGroups:
         group = groups.describe_groups(self._admin, [name])[name]
         if group.members or group.state != groups.DEAD:
             return group
-        # librdkafka reports a share group as DEAD, too.
+        # DEAD without members normally means that the group does not exist. librdkafka reports a share group in the same
+        # way, so look for a share group of that name before giving up.
         try:
             if not share_groups.is_supported(self._protocol):
                 return None
@@ -103,7 +117,7 @@ class AllGroups:
             return None
 
     def find(self, name: str) -> Group:
-        """Return a group that must exist."""
+        """Return a group. If it does not exist, raise the error of `groups.no_group`."""
         group = self.get(name)
         if group is None:
             listings, _ = self.list_consuming()
@@ -161,7 +175,10 @@ class AllGroups:
     def _share_lags(
         self, shared: Iterable[Group], topics: Collection[str] | None, *, skip_failed: bool
     ) -> dict[str, list[PartitionLag]]:
-        """Return the rows of share groups. `skip_failed` omits a group whose offsets cannot be read."""
+        """Return each share group's lag in each of its partitions, limited to `topics` if any are given.
+
+        `skip_failed` omits a group whose offsets cannot be read, instead of raising the error.
+        """
         progress = []
         for group in shared:
             try:
@@ -172,6 +189,7 @@ class AllGroups:
                 raise
             progress.append((group, offsets))
 
+        # Groups often read the same partitions, so request the end offsets and count the records once for all groups.
         partitions: set[Partition] = set()
         positions: set[tuple[Partition, int]] = set()
         for _, offsets in progress:
@@ -208,9 +226,11 @@ class AllGroups:
 
 
 def _smaller_lag(broker_lag: int | None, record_count: int | None) -> int | None:
-    """Return the smaller of two upper limits of a share group's lag, or None if both are unknown.
+    """Return the better of two estimates of a share group's lag, or None if both are unknown.
 
-    The broker's lag includes transaction markers and deleted records. The count includes acknowledged records.
+    Both can only be too high, so the smaller one is closer. `broker_lag`, which the broker reports, includes
+    transaction markers and deleted records. `record_count`, the number of records after the start offset, includes
+    records that are already acknowledged.
     """
     if broker_lag is None:
         return record_count

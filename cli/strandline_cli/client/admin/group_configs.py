@@ -1,4 +1,9 @@
-"""Queries and changes group configs. A cluster stores them by group id, whether or not the group exists."""
+"""Queries and changes group configs. A cluster stores them by group id, whether or not the group exists.
+
+A *group config* overrides a default of the brokers for one group, such as its session timeout. The functions here take
+many groups at once. They return the failures by group instead of raising them, so that a command can still report on
+the other groups.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,9 @@ def describe_configs(
 ) -> tuple[dict[str, dict[str, str]], dict[str, str]]:
     """Return the configs that each group sets, and the reason for each group whose configs cannot be read.
 
-    `check_permission` avoids a logged denial for a user without DescribeConfigs. The check needs Describe.
+    A request from a user without the permission DescribeConfigs makes the broker log a denial. With `check_permission`,
+    this function first requests the user's permissions on the groups, and omits the groups that would be denied. That
+    check itself needs the permission Describe.
     """
     entries_by_group, omitted = describe_entries(admin, names, check_permission=check_permission)
     configs = {}
@@ -53,7 +60,7 @@ def describe_entries(
     wanted = [name for name in names if name]
     omitted: dict[str, str] = {}
     if check_permission:
-        omitted = dict.fromkeys(_denied(admin, wanted), _DENIED)
+        omitted = dict.fromkeys(_groups_without_permission(admin, wanted), _DENIED)
     resources = [ConfigResource(ConfigResource.Type.GROUP, name) for name in wanted if name not in omitted]
     futures = admin.describe_configs(resources, request_timeout=_DESCRIBE_TIMEOUT_S) if resources else {}
     for resource, future in futures.items():
@@ -75,7 +82,7 @@ def describe_entries(
     return entries_by_group, omitted
 
 
-def _denied(admin: AdminClient, names: list[str]) -> list[str]:
+def _groups_without_permission(admin: AdminClient, names: list[str]) -> list[str]:
     """Return the groups on which the user is known to lack DescribeConfigs. The broker logs no denial for this check."""
     if not names:
         return []
@@ -87,7 +94,7 @@ def _denied(admin: AdminClient, names: list[str]) -> list[str]:
         try:
             allowed = {operation.name for operation in result_of(future).authorized_operations or ()}
         except click.ClickException:
-            continue  # DescribeConfigs decides, and its error is reported.
+            continue  # The permissions are unknown, so the caller requests the configs and reports any error.
         # Older Kafka versions report only Read, Describe and Delete, even for a user who has all permissions.
         may_have_all = "READ" in allowed and "DELETE" in allowed
         if allowed and "DESCRIBE_CONFIGS" not in allowed and not may_have_all:
