@@ -15,14 +15,14 @@ from strandline_tiered.stores.object_store import SourceFailed
 
 
 def test_damage_in_the_temporary_directory_gets_no_valid_checksums(monkeypatch):
-    fetch_log = SegmentCopier._fetch_log
+    download_log = SegmentCopier._download_log
 
     async def fetch_and_damage(copier, source, tail, at_least_bytes, file):
-        await fetch_log(copier, source, tail, at_least_bytes, file)
+        await download_log(copier, source, tail, at_least_bytes, file)
         file.flush()
         os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, 100)[0] ^ 1]), 100)
 
-    monkeypatch.setattr(SegmentCopier, "_fetch_log", fetch_and_damage)
+    monkeypatch.setattr(SegmentCopier, "_download_log", fetch_and_damage)
 
     async def test():
         store = MemoryStore()

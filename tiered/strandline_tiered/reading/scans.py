@@ -1,9 +1,16 @@
-"""Divides the memory for read-ahead among scans.
+"""Decides how far a broker reads ahead in the bucket for each consumer, within one memory budget.
 
-A *scan* is a series of reads of which each begins where the one before ended. Its *window* is how far the broker reads
-ahead for it. The window grows with the bytes that the scan consumes, and all windows shrink in proportion whenever any scan
-consumes bytes. Each scan therefore gets a share of the budget that equals its share of the recent traffic. A lone scan
-soon has all of it, each of a hundred scans has almost none, and an abandoned scan needs no timeout.
+A request to a bucket is slow, so the broker downloads data before a sequential consumer asks for it. This module
+recognizes such consumers by their positions alone. A *scan* is a series of reads of one object in which each read begins
+where the previous read ended. The *window* of a scan is the number of bytes that the broker reads ahead for it.
+
+For each read, the caller removes the scan from its old position with `Scans.consume`, and stores it at its new position
+with `Scans.expect`. The window grows with the bytes that the scan consumes. All windows also shrink by a common factor
+whenever any scan consumes bytes.
+
+Each scan therefore gets a share of the budget that equals its share of the recent traffic. A lone scan soon has the
+whole budget, and each of a hundred scans has very little. An abandoned scan needs no timeout, because its window shrinks
+to nothing.
 """
 
 from __future__ import annotations
@@ -25,6 +32,7 @@ class Scan(NamedTuple):
     """A scan between two reads."""
 
     window_bytes: int = 0
+    """How many bytes the broker reads ahead for this scan."""
     chunk: ChunkName | None = None
     """The chunk in which the next read begins, if it was cached or in flight."""
     is_new: bool = False

@@ -1,4 +1,9 @@
-"""Checks one segment object against its entry in a manifest.
+"""Checks that a segment object in the bucket is the one that a manifest describes.
+
+A *manifest* lists the uploaded segments of a partition, with one *entry* for each. A segment object begins with the
+*log*, which is the record batches. The *tail* follows with the indexes and a checksum for each block of the log, and
+ends in a *footer* that summarizes the segment. Verification checks stored objects with this module, and a restore checks
+its copies.
 
 `check_segment` compares the object's size and footer with the entry, using one small request. `check_deeply` reads every
 byte and verifies all sections and block checksums. It holds `READ_BYTES` of the log in memory at a time.
@@ -48,7 +53,8 @@ MakeLogCheck = Callable[[Entry], LogCheck]
 
 def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
     """Yield the differences between a footer and its entry in the manifest of `keys`."""
-    # The footer names the partition that wrote the object. That is the origin, if the entry has one.
+    # The footer names the partition that wrote the object. An entry has an `origin` if that was another partition than
+    # the one whose manifest lists the object.
     owner = parse_partition_prefix(entry.origin) if entry.origin else keys
     assert owner is not None, "decoded manifests have origins that parse"
     info = footer.info
@@ -57,7 +63,8 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("partition", info.partition, owner.partition),
         ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
         ("base offset", info.base_offset, entry.name.base_offset),
-        # A repair may have replaced only the last records of an object.
+        # If a repair has replaced the last records of an object, the entry ends before the object does. Only an object
+        # that ends too early is therefore a contradiction.
         ("end offset", min(info.end_offset, entry.end_offset), entry.end_offset),
         ("first timestamp", info.base_timestamp, entry.base_timestamp),
         ("largest timestamp", info.max_timestamp, entry.max_timestamp),
@@ -69,9 +76,10 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
 
 
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
-    """Compare an object's size and footer with its entry. `key` overrides the entry's key.
+    """Check an object's size and footer against its entry, without reading its records.
 
-    Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    By default, the object is read from the key that the entry names. Pass `key` to check a copy under another key.
+    Raises FormatError if the object does not match. Also raises NoSuchObject, Rejected, Unavailable.
     """
     key = key or entry.key(keys)
     start = max(entry.object_bytes - FOOTER_BYTES, 0)

@@ -1,7 +1,16 @@
-"""Verifies that every object that a manifest or a restore point references exists, is intact and matches its entry.
+"""Checks that the data in a bucket is complete and intact, so that a user learns of damage before a restore.
 
-Verification is read-only and needs no broker, but may run while brokers do. If a leader publishes a newer manifest
-during the check, an apparent problem is checked again against that manifest.
+The objects of a bucket refer to each other, and the check follows these references:
+
+- A *manifest* lists the uploaded segments of one partition, with one *entry* for each. Some entries are stored in
+  separate objects called *pages*. The *parts* of a manifest are its direct entries and its references to pages.
+- A *topic manifest* holds the configuration of a topic. It is a *tombstone* if it marks the topic as deleted.
+- A *restore point* names a manifest and an end offset for each partition, which together are a consistent state of the
+  cluster. Its manifests may be older than the newest ones.
+
+Verification only reads and needs no broker, but brokers may run meanwhile. A leader deletes objects that its newest
+manifest no longer needs, which looks like damage to a check of an older manifest. An apparent problem is therefore
+checked again if a newer manifest has appeared.
 
 The default check compares each segment's size and footer with its entry. A *deep* check reads every byte (see
 `segment_check` for both). At most `at_once` partitions and `at_once` objects are checked at a time.
@@ -55,6 +64,7 @@ class Finding(NamedTuple):
     key: str
     meaning: str
     is_damage: bool = True
+    """False for a note about a harmless condition, such as an object that waits for deletion."""
 
 
 @dataclass(slots=True)
@@ -67,16 +77,19 @@ class Totals:
     pages: int = 0
     segments: int = 0
     offsets: int = 0
+    """The number of readable snapshots of group offsets."""
     bytes_read: int = 0
     unreferenced: int = 0
+    """The number of segments and pages that their partition's newest manifest does not list. They are not damage."""
     damaged: int = 0
 
 
 @dataclass(slots=True)
 class _CheckResult:
-    """The result of checking one manifest, without the parts in `skip`."""
+    """The result of checking one manifest. It is not reported at once, because a newer manifest may replace it."""
 
     skip: Collection[Name] = ()
+    """The pages and segments to leave out, because the check of another manifest covers them."""
     findings: list[Finding] = field(default_factory=list)
     referenced: set[Name] = field(default_factory=set)
     """The pages and segments that the check reached from the manifest."""
@@ -109,8 +122,9 @@ class Verifier:
         self._report = report
         self._log_check = log_check
         self._at_once = at_once
-        self._objects = asyncio.Semaphore(at_once)
+        self._segment_slots = asyncio.Semaphore(at_once)
         self._cluster_ids: set[UUID] = set()
+        """The clusters seen so far, whose restore points are checked at the end."""
         self.totals = Totals()
 
     async def run(self, *, cluster_id: UUID | None = None, topic: str | None = None) -> Totals:
@@ -293,7 +307,7 @@ class Verifier:
 
     async def _check_parts(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
         async def check(entry: Entry) -> None:
-            async with self._objects:
+            async with self._segment_slots:
                 await self._check_entry(keys, entry, result)
 
         await for_each(self._walk_entries(keys, manifest, result), check, at_once=self._at_once)

@@ -1,8 +1,20 @@
-"""Reads the clusters under a bucket's prefix, and registers a restore among them (design 7.7).
+"""Finds the clusters that have data in a bucket, and adds the cluster that a restore creates (design 7.7).
 
-Each cluster describes itself in a *record*, whose name is an epoch and a sequence number. The highest name is current. A
-restore writes the first records of a new cluster in epoch 0, two for each attempt. Brokers write in epochs from 1 on, so
-their records replace those of the restore.
+Several clusters can share a bucket. To choose which one to restore (see `lineage`), the caller needs to know them all.
+Each cluster therefore describes itself in an object called its *record*. The name of a record is an epoch and a sequence
+number, and the record with the highest name is current.
+
+A restore may take several attempts, which are numbered from 1. The names ensure that each writer replaces the previous
+one:
+
+| writer | epoch | sequence | has `contents` (the access state, such as ACLs) |
+|---|---|---|---|
+| attempt N, before its first copy | 0 | 2N | no |
+| attempt N, after its last copy | 0 | 2N + 1 | yes |
+| a broker of the running cluster | 1 or higher | any | yes |
+
+A cluster is *complete* once its brokers have run. The evidence is a record from a broker, or a *claim*, which is an
+object that a broker writes as the leader of a partition.
 """
 
 from __future__ import annotations
@@ -61,7 +73,7 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
     if record is None:
         return StoredCluster(cluster_id)
     if record.contents is not None:
-        newest_name = await _newest_name(store, cluster_id)
+        newest_name = await _newest_record_name(store, cluster_id)
         if newest_name >= _FIRST_BROKER_RECORD:
             return StoredCluster(cluster_id, record)
     # A restore wrote the record, so only a claim can show that the cluster's brokers have run.
@@ -69,7 +81,7 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
     return StoredCluster(cluster_id, record, is_complete, is_inherited=True)
 
 
-async def _newest_name(store: ObjectStore, cluster_id: UUID) -> RecordName:
+async def _newest_record_name(store: ObjectStore, cluster_id: UUID) -> RecordName:
     """Return the highest name of a cluster's records, or (0, 0) if it has none."""
     newest = RecordName(0, 0)
     async for info in store.list(records_prefix(cluster_id)):
@@ -91,7 +103,8 @@ async def _has_claim(store: ObjectStore, cluster_id: UUID) -> bool:
 
 async def next_attempt(store: ObjectStore, cluster_id: UUID) -> int:
     """Return a number above that of every attempt that has registered. Raises Rejected, Unavailable."""
-    newest_name = await _newest_name(store, cluster_id)
+    newest_name = await _newest_record_name(store, cluster_id)
+    # Attempt N writes the sequence numbers 2N and 2N + 1.
     last_attempt = newest_name.sequence // 2
     return last_attempt + 1
 

@@ -1,4 +1,9 @@
-"""Reads what a lost cluster has left in the bucket, which is the input of a restore plan (see `plan`). It writes nothing.
+"""Reads what a lost cluster has left in the bucket. This is the first step of a restore, and it writes nothing.
+
+For each topic, it reads the newest *topic manifest*, which holds the configuration. For each partition, it reads the
+newest *manifest*, which lists the uploaded segments, and the *pages*, which are separate objects with parts of that
+list. The result is the input of `plan`. Damage is recorded in the result instead of being raised, so that the user can
+still restore the other topics.
 
 `read_cluster` holds all manifests and pages in memory, which takes a few hundred bytes per segment, along with the
 committed offsets of all groups.
@@ -46,11 +51,11 @@ async def read_cluster(
 
     async def visit(listing: Listing) -> None:
         if isinstance(listing, PartitionListing):
-            partition = await _find_partition(store, listing)
+            partition = await _read_listed_partition(store, listing)
             topic_keys = TopicKeys(listing.keys.cluster_id, listing.keys.topic, listing.keys.topic_id)
             partitions.setdefault(topic_keys, []).append(partition)
         else:
-            topics[listing.keys] = await _find_topic(store, listing)
+            topics[listing.keys] = await _read_listed_topic(store, listing)
 
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id)) as listings:
         await for_each(listings, visit, at_once=at_once)
@@ -67,17 +72,20 @@ async def read_cluster(
 
 
 async def read_partition(store: ObjectStore, keys: PartitionKeys) -> FoundPartition:
-    """Read one partition again. Raises Rejected, Unavailable."""
+    """Return the current state of one partition, without listing the whole cluster. Raises Rejected, Unavailable."""
     sizes: dict[Name, int] = {}
     async for info in store.list(keys.prefix):
         name = keys.parse(info.key)
         if name is not None:
             sizes[name] = info.size
-    return await _find_partition(store, PartitionListing(keys, sizes))
+    return await _read_listed_partition(store, PartitionListing(keys, sizes))
 
 
 async def has_changed(store: ObjectStore, cluster_id: UUID, found: Iterable[FoundTopic]) -> bool:
-    """Whether the cluster has written manifests or offsets since `found` was read. Raises Rejected, Unavailable."""
+    """Whether the cluster has written manifests or offsets since `found` was read. Raises Rejected, Unavailable.
+
+    A change means that the old cluster is still running, so a plan that was made from `found` is out of date.
+    """
     names_before: dict[PartitionKeys, tuple[ManifestName | None, OffsetsName | None]] = {}
     for topic in found:
         for partition in topic.partitions:
@@ -94,7 +102,7 @@ async def has_changed(store: ObjectStore, cluster_id: UUID, found: Iterable[Foun
     return False
 
 
-async def _find_topic(store: ObjectStore, listing: TopicListing) -> FoundTopic:
+async def _read_listed_topic(store: ObjectStore, listing: TopicListing) -> FoundTopic:
     manifest: TopicManifest | None = None
     problem = ""
     if listing.manifest is not None:
@@ -105,7 +113,8 @@ async def _find_topic(store: ObjectStore, listing: TopicListing) -> FoundTopic:
     return FoundTopic(listing.keys, listing.highest_epoch, manifest, problem=problem)
 
 
-async def _find_partition(store: ObjectStore, listing: PartitionListing) -> FoundPartition:
+async def _read_listed_partition(store: ObjectStore, listing: PartitionListing) -> FoundPartition:
+    """Read a partition's newest manifest and group offsets. If either is unreadable, the result has a `problem` instead."""
     keys = listing.keys
     location_being_read = keys.prefix
     try:

@@ -1,14 +1,14 @@
-"""Detects that a bucket is a copy that cannot show the state of a requested time (design 7.9). Only reads.
+"""Detects that a bucket is a copy which lacks the state of the time that a user wants to restore (design 7.9).
 
-A tool such as `aws s3 sync` copies only current objects, and the new bucket stamps them with the time of the copy. As of
-a time between two passes, that bucket shows the state of the first pass, although the cluster had written more by then.
+A restore to an earlier time relies on the times at which the bucket received its objects. In a copy, these times
+mislead. Suppose that `aws s3 sync` runs at 01:00 and at 02:00, and call each run a *pass*. As of 01:30, the copy shows
+the state of 01:00, although the cluster had written more by then. The restore would silently lose half an hour.
 
-Each broker regularly stores an *inventory*, which has a sequence number and names the bucket that it was written to. The
-first inventory after the requested time reveals a copy. In the original bucket, its number directly follows that of the
-last inventory before the time, and it names that same bucket. Neither fact depends on a clock or on the duration of an
-upload.
+To detect this, the module reads *inventories*. Each broker regularly stores one, with a sequence number and the location
+of the bucket that it was written to. In the original bucket, a broker's first inventory after the requested time has the
+next sequence number and names that same bucket. Neither fact depends on a clock or on the duration of an upload.
 
-| the next inventory | conclusion |
+| the first inventory after the time | conclusion |
 |---|---|
 | skips a sequence number | states are missing, and they may be from before the time |
 | names another bucket, and was written before the time | the copy lagged behind the original |
@@ -30,7 +30,7 @@ _SECOND_MS = 1000
 
 
 class HistoryGap(NamedTuple):
-    """The times that a copy can show instead of a time that it lacks."""
+    """Two times that the user can restore instead of the requested time, whose state the copy lacks."""
 
     earlier_ms: int
     """The end of the last pass before that time."""
@@ -44,9 +44,10 @@ class _StoredInventory(NamedTuple):
 
 
 async def find_history_gap(history: History, cluster_id: UUID, time_ms: int) -> HistoryGap | None:
-    """Return None unless the bucket is a copy that lacks a cluster's state of a time. Raises Rejected, Unavailable.
+    """Return the alternatives to `time_ms` if the bucket is a copy that lacks the state of that time, or else None.
 
-    The second after a pass is always accepted, because it selects what that pass copied.
+    The first full second after a pass is always accepted, because a user who names it gets exactly what that pass
+    copied. Only reads. Raises Rejected, Unavailable.
     """
     time_ms -= time_ms % _SECOND_MS
     if not await _lacks_states(history, cluster_id, time_ms):

@@ -1,4 +1,7 @@
-"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7).
+"""Chooses which of the clusters in a bucket to restore when a user creates a Cluster resource again (design 7.7).
+
+Each cluster describes itself in an object called its *record*, and `cluster_catalog` reads these records. The functions
+here only compare them, and do no I/O.
 
 Every restore creates a cluster with a new id, so a bucket may hold several clusters with the same *identity*, which is a
 namespace and a name. The record of a restored cluster has a *lineage*: the cluster that it was restored from, and the
@@ -15,23 +18,24 @@ from uuid import UUID
 from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord, Lineage
 
 MAX_SUPERSEDED = 1000
+"""The maximum number of replaced clusters that one record lists."""
 _SHUTDOWN_MS = 120_000
 """The brokers of a deleted namespace may write for this long after the restore has begun."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredCluster:
-    """A cluster in a bucket. `record` is None if an older release wrote the cluster, or if the record is unreadable.
-
-    `damage` describes an unreadable record. `is_complete` is false for a restore whose brokers have never run.
-    `is_inherited` means that the restore wrote the record, and no broker has replaced it.
-    """
+    """What a bucket reveals about one cluster that has data in it."""
 
     cluster_id: UUID
     record: ClusterRecord | None = None
+    """The newest record. None if it is unreadable, or if the cluster ran a release that wrote no records."""
     is_complete: bool = True
+    """False if a restore created the cluster and its brokers have never run. Such a cluster is never a predecessor."""
     damage: str = ""
+    """Why the record is unreadable, or empty if it is not damaged."""
     is_inherited: bool = False
+    """Whether the record is still the one that the restore wrote, because no broker has replaced it."""
 
     @property
     def identity(self) -> tuple[str, str] | None:
@@ -45,7 +49,10 @@ class StoredCluster:
 
     @property
     def is_temporary(self) -> bool:
-        """Whether it only brings back some topics beside its source, which it must never replace."""
+        """Whether the cluster was restored only to recover some topics while its source keeps running.
+
+        Such a cluster supersedes nothing, and must never be chosen in place of its source.
+        """
         return self.lineage is not None and not self.lineage.supersedes
 
     @property
@@ -55,7 +62,7 @@ class StoredCluster:
 
 
 class AmbiguousPredecessorError(Exception):
-    """Only a user can choose among `candidates`."""
+    """The records do not show which cluster is the predecessor, so the user must choose among `candidates`."""
 
     def __init__(self, candidates: Sequence[StoredCluster]) -> None:
         super().__init__(candidates)
@@ -70,7 +77,7 @@ def predecessor(
     With `any_name`, clusters of all names are candidates if none has this name.
     """
     complete = [cluster for cluster in clusters if cluster.is_complete and not cluster.is_temporary]
-    family = _family(complete, identity)
+    family = _possible_namesakes(complete, identity)
     if any_name and all(cluster.identity != identity for cluster in complete):
         family = complete
     candidates: list[StoredCluster] = []
@@ -94,7 +101,9 @@ def superseded_by_restore(
     clusters: Sequence[StoredCluster], identity: tuple[str, str], source: UUID
 ) -> tuple[UUID, ...]:
     """Return the clusters that a restore of `source` replaces, including the candidates that were not chosen."""
-    complete_ids = {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete}
+    complete_ids = {
+        cluster.cluster_id for cluster in _possible_namesakes(clusters, identity) if cluster.is_complete
+    }
     other_ids = sorted(complete_ids - {source})
     return (source, *other_ids)[:MAX_SUPERSEDED]
 
@@ -141,9 +150,11 @@ def last_seen(clusters: Sequence[StoredCluster]) -> StoredCluster:
 
 
 def access_origin(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> StoredCluster | None:
-    """Return the cluster whose record has the access state of `cluster`, or None if the bucket no longer has it.
+    """Return the cluster whose record holds the access state, such as the ACLs, that applies to `cluster`.
 
-    Restores of earlier releases recorded no access state. Until a broker records it, such a cluster has that of its source.
+    This is usually `cluster` itself. A restore by an earlier release recorded no access state, however. Until a broker
+    records it, such a cluster has the access state of its source, so the search follows the sources backwards. Returns
+    None if a source is no longer in the bucket.
     """
     unvisited = {other.cluster_id: other for other in clusters}
     while True:
@@ -156,7 +167,7 @@ def access_origin(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> 
         cluster = unvisited.pop(source_id)
 
 
-def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:
+def _possible_namesakes(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:
     """Return the clusters that have this identity, and those whose identity is unknown."""
     return [cluster for cluster in clusters if cluster.identity in (identity, None)]
 
@@ -175,5 +186,7 @@ def _supersedes(successor: StoredCluster, former: StoredCluster) -> bool:
     if former.identity != successor.identity:
         return False  # A copy under another name replaces nothing.
     kept_running = old.written_at_ms > new.lineage.restored_at_ms + _SHUTDOWN_MS
+    # A running cluster rewrites its record regularly. If the old record is more than two intervals older than the new
+    # one, the former cluster had stopped while the successor still ran.
     stopped_first = old.written_at_ms + 2 * REFRESH_INTERVAL_MS < new.written_at_ms
     return not kept_running or stopped_first

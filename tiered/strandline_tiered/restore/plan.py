@@ -1,19 +1,31 @@
 """Plans the restore of a lost cluster's topics and offsets into a new cluster (design 7.3).
 
-The plan depends only on the bucket's content and the target. An interrupted restore can therefore resume, and never
-writes different content under the same key (invariant 4).
+A restore has three steps. `cluster_reader` describes the old cluster's objects as `FoundTopic`s. `plan_topics` and
+`plan_offsets` in this module decide what to write, without any I/O. Finally, `restorer` writes it. The plan depends only
+on the bucket's content and the target. An interrupted restore can therefore resume, and never writes different content
+under the same key (design invariant 4).
+
+The plan is made of these objects:
+
+- A *manifest* lists the uploaded segments of a partition, with one *entry* for each. Some entries are stored in separate
+  objects called *pages*. The *parts* of a manifest are its direct entries and its references to pages.
+- A *topic manifest* holds a topic's configuration. A *tombstone* is a topic manifest that marks the topic as deleted. The
+  records of a deleted topic stay in the bucket until the topic is *purged*.
+- A *snapshot* holds the committed offsets of the groups in one partition of an internal topic.
+
+The plan follows these rules:
 
 - The old prefix is only read. Every referenced segment and page is copied under the same name to the new cluster's
   prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
 - Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
   start above that epoch.
 - A deleted topic stays deleted unless it is requested, and can be undeleted later. A purged topic is never restored.
-- For a topic that opted out and has no uploads, only the definition is restored. A compacted topic is restored like a
-  tiered one, and its leaders download it.
+- If a topic has tiering disabled and no uploads, only its configuration and partition count are restored. A compacted
+  topic is restored like a tiered one, and its leaders download it.
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
-- The state of share groups is cut in the same way. It is dropped if its topic gets a new id.
+- The state of share groups is clamped in the same way. It is dropped if its topic gets a new id.
 - Commit timestamps are advanced to the creation time of the new cluster. Otherwise groups that were inactive for longer
   than `offsets.retention.minutes` would lose their offsets immediately.
 """
@@ -80,29 +92,35 @@ class Gap(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class FoundPartition:
-    """A partition found in the bucket, with its newest `manifest`, if any, and the entries of that manifest's `pages`.
+    """What the bucket holds of one partition of the old cluster.
 
-    `highest_epoch` is the highest leader epoch in any object name. `problem` describes an unreadable object. `derived`
-    has the objects of the manifest that a restore to a point must create from stored ones. `lacks_manifest` means that
-    there are segments but no manifest.
+    `cluster_reader` fills in the newest state. A restore to a restore point (see `point_restore`), or one that allows
+    gaps for damaged segments, then adjusts the manifest and sets the fields that describe the adjustment.
     """
 
     keys: PartitionKeys
     highest_epoch: int
+    """The highest leader epoch in the name of any object. The restored partition starts above it."""
     manifest: Manifest | None = None
+    """The manifest to restore, or None if the partition has none."""
     pages: Mapping[PageName, tuple[Entry, ...]] = field(default_factory=dict)
+    """The entries in each page that `manifest` references."""
     offsets: OffsetsSnapshot | None = None
+    """The snapshot of group offsets. Only partitions of `SNAPSHOT_TOPICS` have one."""
     problem: str = ""
+    """A message about an unreadable object, or empty if there is none."""
     derived: Mapping[SegmentName, Derivation] = field(default_factory=dict)
+    """The segments in `manifest` that do not exist yet, because a restore to a point creates them from stored segments."""
     lacks_manifest: bool = False
+    """Whether the bucket has segments of this partition, but no manifest that lists them."""
     unreadable: frozenset[SegmentName] = frozenset()
-    """The objects from which a restore to a point could not derive its own. The partition then has a `problem`."""
+    """The stored segments that a restore to a point needed for `derived` and could not read. They also set `problem`."""
     gaps: tuple[Gap, ...] = ()
-    """What a restore that allows gaps has removed from `manifest`."""
+    """The offset ranges that a restore that allows gaps has given up, because their segments are unusable."""
     fillers: Mapping[SegmentName, bytes] = field(default_factory=dict)
-    """The contents of the new objects that cover these gaps."""
+    """The bytes of the new segment objects that take the place of the lost ones in `manifest`."""
     has_older_copy: bool = False
-    """Whether such a restore uses objects that a rewrite of the compacted log had replaced."""
+    """Whether a restore that allows gaps falls back on segments that a rewrite of the compacted log had replaced."""
 
     def entries_of(self, part: Part) -> tuple[Entry, ...]:
         """Return the entries for which a part of `manifest` stands: those of a page, or the entry itself."""
@@ -165,16 +183,16 @@ class Tiers(Enum):
 
 
 class Choice(NamedTuple):
-    """Selects topics by name or as `NAME-ID`. An empty `topics` selects all, and `left_out` takes precedence.
-
-    A deleted topic is undeleted if it is named, or with `include_deleted`. The topics in `kept` were restored by an earlier
-    run, and are selected in any case.
-    """
+    """The user's selection of topics to restore. Each set holds topic names or labels of the form `NAME-ID`."""
 
     topics: frozenset[str] = frozenset()
+    """The topics to restore. An empty set selects all topics. A deleted topic that is named here is undeleted."""
     left_out: frozenset[str] = frozenset()
+    """The topics not to restore, even if `topics` selects them."""
     include_deleted: bool = False
+    """Whether to undelete the selected deleted topics without naming each, unless a live topic has the same name."""
     kept: frozenset[str] = frozenset()
+    """The topics that an earlier run has restored. They are selected regardless of the other fields."""
 
     def includes(self, topic: FoundTopic) -> bool:
         """Whether the topic is selected."""
@@ -246,16 +264,17 @@ class TopicPlan:
 
 @dataclass(frozen=True, slots=True)
 class TopicsPlan:
-    """The topics to restore, the `skipped` (topic, reason) pairs, `notes` for the user, and blocking `problems`.
-
-    `deleted` has those of the skipped topics that come back as deleted topics.
-    """
+    """The result of `plan_topics`."""
 
     topics: tuple[TopicPlan, ...] = ()
     skipped: tuple[tuple[str, str], ...] = ()
+    """The label of each topic that does not become a live topic, with the reason."""
     notes: tuple[str, ...] = ()
+    """Remarks for the user that do not prevent the restore."""
     problems: tuple[str, ...] = ()
+    """The reasons why the restore cannot proceed. If there are any, `topics` is empty."""
     deleted: tuple[TopicPlan, ...] = ()
+    """The skipped topics that are copied with their tombstones, so that they can be undeleted in the new cluster."""
 
 
 def plan_topics(
@@ -272,7 +291,7 @@ def plan_topics(
     wanted: list[FoundTopic] = []
     deleted: list[TopicPlan] = []
     live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.includes(topic)}
-    successors = _successors(found, choice)
+    name_owners = _name_owners(found, choice)
     for topic in found:
         if topic.keys.topic in INTERNAL_TOPICS:
             continue
@@ -285,8 +304,8 @@ def plan_topics(
                 deleted.append(_plan_topic(topic, target, tiers, notes=[]))
         elif not choice.includes(topic):
             skipped.append((topic.label, "it was not selected"))
-        elif topic.label in successors:
-            skipped.append((topic.label, f"{successors[topic.label]} has the same name"))
+        elif topic.label in name_owners:
+            skipped.append((topic.label, f"{name_owners[topic.label]} has the same name"))
             notes.append(
                 f"{topic.keys.topic}: another topic has this name; select {topic.label} to restore that one"
             )
@@ -309,11 +328,12 @@ def _duplicate_name_problems(topics: Sequence[FoundTopic]) -> Iterator[str]:
             yield f"{count} topics are called {name}; leave out all but one: {labels}"
 
 
-def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
-    """Map the label of each topic that has lost its name without being deleted to the label of the name's owner.
+def _name_owners(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
+    """Resolve names that several live topics share. Map the label of each losing topic to the label of the name's owner.
 
-    A cluster that was rolled back forgets its newer topics, and may create them again. It no longer writes the
-    manifests of the forgotten ones. A topic that is selected by its label takes precedence.
+    A cluster that was rolled back forgets its newer topics without deleting them, and may create them again under new
+    ids. It no longer writes the manifests of the forgotten topics, so the topic with the most recent manifest owns the
+    name. The user can override this by selecting a topic by its label.
     """
     # By topic name, the rank and the label of each topic. The highest rank owns the name.
     ranked: dict[str, list[tuple[float, str]]] = {}
@@ -546,16 +566,16 @@ def plan_offsets(
     # Without problems, each name has at most one topic.
     if sources[CONSUMER_OFFSETS]:
         topic = sources[CONSUMER_OFFSETS][0]
-        groups = _clamp(topic, ends, restored_at_ms)
-        plan = _place(topic, groups, target, sequence, consumer_partition)
+        groups = _clamp_group_offsets(topic, ends, restored_at_ms)
+        plan = _distribute_offsets(topic, groups, target, sequence, consumer_partition)
     if sources[SHARE_GROUP_STATE]:
         topic = sources[SHARE_GROUP_STATE][0]
-        # These snapshots name topics by id.
+        # The state of share groups identifies topics by id instead of by name, so the ends need the same keys.
         ends_by_id = {
             where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id
         }
-        groups = _clamp(topic, ends_by_id, restored_at_ms)
-        share = _place(topic, groups, target, sequence, share_partition)
+        groups = _clamp_group_offsets(topic, ends_by_id, restored_at_ms)
+        share = _distribute_offsets(topic, groups, target, sequence, share_partition)
         if not any(report.restored for report in share.groups):
             # Only the reports are needed. Without start offsets, the new cluster creates the topic on first use.
             share = OffsetsPlan(groups=share.groups)
@@ -590,7 +610,7 @@ def _share_key(group: str, where: TopicPartition) -> str:
     return f"{group}:{topic_id}:{where.partition}"
 
 
-def _place(
+def _distribute_offsets(
     topic: FoundTopic,
     groups: Mapping[str, _RestoredOffsets],
     target: UUID,
@@ -639,7 +659,7 @@ def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, Restored
     return ends
 
 
-def _clamp(
+def _clamp_group_offsets(
     topic: FoundTopic, ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
 ) -> dict[str, _RestoredOffsets]:
     """Return the offsets in an internal topic by group, limited to the `ends` of the restored partitions."""

@@ -1,8 +1,15 @@
-"""Derives the segment objects of a restore to a point from the stored ones (design 7.8).
+"""Builds the segments that a restore to a restore point cannot copy unchanged (design 7.8).
 
-A derived object has its source's log up to the cut. It lists the transactions that were open at the cut as aborted,
-whatever their later outcome was, because a reader of the bucket trusts each object's own list. The same source and cut
-always give the same name and bytes.
+A restore point ends each partition's log at an offset called the *cut*. A stored segment, the *source*, must be replaced
+by a *derived* segment in two cases:
+
+- The cut lies within the source. The derived segment has only the record batches below the cut.
+- The source overlaps a transaction that was open at the cut. The restored log lacks the end of that transaction, so the
+  derived segment lists it as aborted, even if it was committed later. A reader of the bucket trusts each segment's own
+  list, and would otherwise deliver these records as committed.
+
+`derive` computes the metadata and the indexes of the new segment, and `segment_copier` writes it. The same source and
+cut always give the same name and bytes, so an interrupted restore can repeat the work.
 """
 
 from __future__ import annotations
@@ -34,13 +41,14 @@ _BATCH = struct.Struct(">qi23xq")
 _BATCH_PREFIX_BYTES = 12
 """The base offset and the length, which the length does not count."""
 _ABORTED = struct.Struct(">hqqqq")
-"""An `_Abort`."""
+"""The stored form of an `_Abort`, as in Kafka's transaction index."""
 _SNAPSHOT_HEADER = struct.Struct(">hI")
 """The header of a producer snapshot: its version and its CRC-32C."""
 _PRODUCER = struct.Struct(">qhiqiqiq")
 """Producer id, epoch, last sequence, last offset, offset delta, timestamp, coordinator epoch and first offset."""
 
 _SCAN_BYTES = 64 << 10
+"""The number of bytes read at a time while searching the batch headers for the cut."""
 
 
 class _Abort(NamedTuple):

@@ -1,4 +1,7 @@
-"""Turns a cluster's newest objects into those of a restore point, so that `plan` can plan either (design 7.8).
+"""Rewinds the topics that were found in a bucket to a restore point (design 7.8).
+
+A restore first reads each partition's newest *manifest*, which is the list of its uploaded segments. `at_point` converts
+that result into the state at the point. Both have the same form, so `plan` needs no separate logic for points.
 
 Partitions upload independently, so their newest manifests may contain only a part of a transaction. A *restore point*
 avoids that. For each partition that it covers, it has a *cut*: the offset at which the restored log ends, and the name
@@ -40,19 +43,22 @@ READS_AT_ONCE = 16
 
 
 class AtPoint(NamedTuple):
-    """The topics as of a point. `left_behind` has the number of uploaded offsets after the point, by topic id."""
+    """The topics as they were at a restore point."""
 
     topics: list[FoundTopic]
     left_behind: Counter[UUID]
+    """By topic id, the number of offsets that are in the bucket but are not restored, because they come after the point."""
 
 
 async def at_point(
     store: ObjectStore, cluster_id: UUID, point: Point, newest: Sequence[FoundTopic]
 ) -> AtPoint:
-    """Return the topics as of a point. `newest` must have been read after the point. Only reads.
+    """Return the topics as they were at `point`. Only reads.
 
-    Raises FormatError or NoSuchObject for a part, and Rejected, Unavailable. Any other unreadable object becomes the
-    `problem` of its partition.
+    `newest` is the result of `read_cluster`, and must have been read after the point was read. The point stores its cuts
+    and group offsets in separate objects, called its parts. If one of them is unreadable, this function raises
+    FormatError or NoSuchObject. Any other unreadable object becomes the `problem` of its partition. Also raises
+    Rejected, Unavailable.
     """
     cuts, snapshots = await load_parts(store, cluster_id, point)
     topics = {topic.keys.topic_id: topic for topic in newest}
@@ -172,7 +178,8 @@ async def _cut_manifest(store: ObjectStore, partition: FoundPartition, cut: Cut)
     assert manifest is not None, "the caller has read it"
     if not manifest.log_start < cut.end_offset <= manifest.end_offset:
         raise FormatError(f"it does not contain the records below offset {cut.end_offset}")
-    # An object that ends after this offset contains the cut, or may overlap a transaction that is open at the cut.
+    # Segments that end at or before `unchanged_end` are restored as they are. A later segment contains the cut, or may
+    # overlap a transaction that is open at the cut and must be aborted, so a new object is derived from it.
     unchanged_end = max(first_changed_offset(cut), manifest.log_start)
     parts: list[Part] = []
     derived: dict[SegmentName, Derivation] = {}

@@ -1,8 +1,11 @@
-"""Executes a restore plan (see `plan`) for a new cluster.
+"""Writes the objects of a restore plan (see `plan`) into the bucket of a new cluster.
 
-`BucketRestore` writes only under the new cluster's prefix. It writes segments, then pages, then the manifest, so a
-manifest never references a missing object. It verifies the objects of an interrupted run and copies only corrupt ones
-again. At most `at_once` partitions and `at_once` objects are in progress.
+A *manifest* lists the segments of a partition, either directly or in separate objects called *pages*. For each
+partition, `BucketRestore` writes the segments, then the pages, and then the manifest, so a manifest never references a
+missing object. It writes only under the new cluster's prefix, and leaves the old cluster's objects unchanged.
+
+An interrupted restore resumes by running the same plan again. A segment that already exists is verified, and is copied
+again only if it is corrupt. At most `at_once` partitions and `at_once` segments are in progress at a time.
 """
 
 from __future__ import annotations
@@ -31,15 +34,18 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Progress:
-    """The progress of a restore. `objects_kept` were intact from an earlier run, and `objects_repaired` were corrupt."""
+    """The progress of a restore. `objects` and `bytes` count the finished segments, out of the planned totals."""
 
     objects: int = 0
     objects_total: int = 0
     bytes: int = 0
     bytes_total: int = 0
     objects_kept: int = 0
+    """The segments that an earlier run had already copied intact."""
     objects_repaired: int = 0
+    """The segments that an earlier run had left corrupt, and that this run has written again."""
     manifests: int = 0
+    """The number of finished partitions, each of which ends with its manifest."""
 
 
 class BucketRestore:
@@ -59,8 +65,8 @@ class BucketRestore:
         self._store = store
         self._copier = SegmentCopier(store, log_check, source, is_same_bucket=is_same_bucket)
         self._at_once = at_once
-        self._objects = asyncio.Semaphore(at_once)
-        self._changed = changed
+        self._copy_slots = asyncio.Semaphore(at_once)
+        self._report_progress = changed
         self.progress = Progress()
 
     async def topics(self, topics: Iterable[TopicPlan]) -> None:
@@ -140,7 +146,7 @@ class BucketRestore:
             existing_keys = {info.key async for info in self._store.list(plan.keys.prefix)}
 
         async def copy(planned: ObjectCopy) -> None:
-            async with self._objects:
+            async with self._copy_slots:
                 await self._copy(plan, planned, exists=planned.target in existing_keys)
                 done.append(planned.entry)
 
@@ -149,10 +155,13 @@ class BucketRestore:
             await self._store.put(key, (data,))
         await self._store.put(plan.keys.key(plan.manifest.name), (encode_manifest(plan.manifest),))
         self.progress.manifests += 1
-        self._changed(self.progress)
+        self._report_progress(self.progress)
 
     async def _copy(self, plan: PartitionPlan, planned: ObjectCopy, *, exists: bool) -> None:
-        """Write one segment object, unless an earlier run has left an intact one. `exists` means that it left any."""
+        """Write one segment object, unless an earlier run has left an intact copy, and report the progress.
+
+        `exists` tells whether the bucket already has an object under the target key.
+        """
         entry, progress = planned.entry, self.progress
         is_reusable = False
         if exists:
@@ -167,7 +176,7 @@ class BucketRestore:
             progress.objects_repaired += 1
         progress.objects += 1
         progress.bytes += entry.object_bytes
-        self._changed(progress)
+        self._report_progress(progress)
 
 
 async def _as_async_iterator(items: Iterable[T]) -> AsyncIterator[T]:

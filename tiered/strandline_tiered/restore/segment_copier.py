@@ -1,7 +1,13 @@
-"""Copies one segment object, and verifies the copy.
+"""Copies one segment object from a lost cluster to a new cluster during a restore, and verifies the copy.
 
-`SegmentCopier` uses a server-side copy if possible. Otherwise it streams the object through a temporary file and verifies
-the checksum of every block.
+A segment object consists of the *log*, which is the record batches, and the *tail*, which has the indexes and a checksum
+for each block of the log. There are three ways to create the copy:
+
+- Within one bucket, the server copies the object, so no data passes through this process.
+- Between buckets, or if the server cannot copy, the object is downloaded to a temporary file and uploaded again. The
+  download verifies the checksum of every block.
+- A restore to a restore point may need only the beginning of a segment, or a different tail. The new object is then
+  *derived*: the needed part of the log is downloaded, and is uploaded with a new tail (see `point_objects`).
 """
 
 from __future__ import annotations
@@ -41,6 +47,7 @@ class SegmentCopier:
         self._source = store if source is None else source
         self._log_check = log_check
         self._server_copies = source is None or is_same_bucket
+        """Whether to try a server-side copy. It becomes false when the server reports that it cannot copy."""
         self._spool = Spool()
 
     async def copy(
@@ -86,20 +93,21 @@ class SegmentCopier:
                 self._server_copies = False
         if not self._server_copies:
             async with self._spool.file(entry.object_bytes) as file:
-                await self._fetch(entry, source, file)
+                await self._download_object(entry, source, file)
                 await self._store.put(target, _FileSource(file, entry.object_bytes))
 
     async def _derive(self, derivation: Derivation, source: str, target: str) -> None:
+        """Upload the object that `derivation` describes: all or the beginning of the source's log, with a new tail."""
         derived = await derive(self._source, source, derivation)
         async with self._spool.file(derivation.source.log_bytes) as file:
-            await self._fetch_log(source, derived.source_tail, derived.entry.log_bytes, file)
+            await self._download_log(source, derived.source_tail, derived.entry.log_bytes, file)
             await asyncio.to_thread(file.flush)
             log = _CheckedLog(file, derived.entry.log_bytes, derived.source_tail)
             await self._store.put(
                 target, await asyncio.to_thread(build, derived.info, log, derived.companions)
             )
 
-    async def _fetch_log(self, source: str, tail: Tail, at_least_bytes: int, file: IO[bytes]) -> None:
+    async def _download_log(self, source: str, tail: Tail, at_least_bytes: int, file: IO[bytes]) -> None:
         """Download whole blocks from the start of an object's log, and verify their checksums. Raises FormatError."""
         step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
         for start in range(0, at_least_bytes, step):
@@ -107,10 +115,10 @@ class SegmentCopier:
             tail.check(start, piece)
             await asyncio.to_thread(file.write, piece)
 
-    async def _fetch(self, entry: Entry, source: str, file: IO[bytes]) -> None:
+    async def _download_object(self, entry: Entry, source: str, file: IO[bytes]) -> None:
         """Download an object to a file and verify its checksums. Raises FormatError."""
         tail_bytes = await self._source.get(source, entry.log_bytes, entry.object_bytes)
-        await self._fetch_log(source, parse_tail(tail_bytes, entry.object_bytes), entry.log_bytes, file)
+        await self._download_log(source, parse_tail(tail_bytes, entry.object_bytes), entry.log_bytes, file)
         await asyncio.to_thread(file.write, tail_bytes)
         await asyncio.to_thread(file.flush)
 

@@ -18,13 +18,16 @@ DIRECTORY_SCHEME = "dir:"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BucketLocation:
-    """`bucket` is a URL (see `BucketUrl`) or `dir:PATH`. Create it with `of`, so that equivalent spellings are equal.
+    """Where a bucket is. Create a location with `of`, so that different spellings of one location compare equal.
 
-    A path keeps its symbolic links, because their targets may change while brokers run. Comparisons follow the links.
+    The path of a directory is stored with its symbolic links unresolved, because their targets may change while brokers
+    run. Each comparison resolves the links again.
     """
 
     bucket: str
+    """A URL (see `BucketUrl`), or `dir:PATH` for a bucket in a local directory."""
     endpoint_url: str | None = None
+    """The address of the server. None for the provider's default server, and for a directory."""
 
     @classmethod
     def of(cls, bucket: str, endpoint_url: str | None = None) -> BucketLocation:

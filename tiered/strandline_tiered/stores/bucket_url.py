@@ -1,6 +1,13 @@
-"""The URLs of buckets on servers, and their translation to the fields of a Cluster's `spec.tiering`.
+"""Parses the URL with which a user names a bucket, and converts it to the fields of a Cluster's `spec.tiering`.
 
-An Azure URL includes the storage account, so that the location which a volume records identifies the container.
+| provider | example |
+|---|---|
+| S3 | s3://events/production |
+| Google Cloud Storage | gs://events/production |
+| Azure Blob Storage | az://events@myaccount/production |
+
+In each example, the bucket is "events" and all keys begin with "production/". Azure calls a bucket a container, and its
+name is unique only within a storage account. The URL includes the account so that it identifies the container by itself.
 """
 
 from __future__ import annotations

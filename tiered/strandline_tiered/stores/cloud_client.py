@@ -1,10 +1,14 @@
-"""The obstore client for Azure Blob Storage and Google Cloud Storage: configuration, credentials and error translation.
+"""Configures the client for Azure Blob Storage and Google Cloud Storage, and translates its errors for `CloudStore`.
+
+The client comes from the obstore library. `CloudConfig` holds its settings. `CloudClientHolder` creates it, and creates
+it again when a key or certificate file changes, so that a rotated key needs no restart.
 
 With a credentials directory, the key is in one file of it (`KEY_FILES`), and a missing key is an error. Without one,
 obstore uses the provider's environment variables, and then the identity of the pod or machine.
 
 obstore is imported lazily, because other brokers should not pay for it. Its exceptions carry the HTTP status and the
-server's error code only in their text, which can also hold a signature. `foreign_errors` extracts both and drops the rest.
+server's error code only in their text, which can also hold a signature. `foreign_errors` extracts both and drops the
+rest.
 """
 
 from __future__ import annotations
@@ -43,8 +47,9 @@ KEY_FILES = {Provider.AZURE: "AZURE_STORAGE_ACCOUNT_KEY", Provider.GCS: "GOOGLE_
 INVALID_RANGE = "InvalidRange"
 """The reason of `Rejected` for a range that starts at or after the end of the object."""
 PART_RETRIES = 3
+"""How often obstore retries one request of a multipart upload."""
 PART_TIMEOUT = timedelta(minutes=5)
-"""Ends a hanging part, so that an upload whose caller has left can still be aborted."""
+"""The time limit for one part. A cancelled upload is aborted only after its parts end, so a part must not hang forever."""
 
 # Azure deletes objects through a batch request. The status of a deletion in it appears as "(code: 403)".
 _STATUS = re.compile(r"(?:status|status code|\(code): (\d{3})\b")
@@ -91,8 +96,9 @@ class CloudClients(NamedTuple):
     """Two clients with the same credentials. obstore can configure retries only per client."""
 
     plain: CloudClient
+    """Never retries, because `RetryingStore` does. It serves everything except multipart uploads."""
     multipart: CloudClient
-    """Retries each request, because `RetryingStore` could only repeat the whole upload."""
+    """Retries each request of a multipart upload, because `RetryingStore` could only repeat the whole upload."""
 
 
 def client_arguments(config: CloudConfig) -> dict[str, Any]:
@@ -106,13 +112,14 @@ def client_arguments(config: CloudConfig) -> dict[str, Any]:
         options["allow_http"] = config.endpoint_url.startswith("http://")
     if config.key_file is not None:
         key_setting = "account_key" if is_azure else "service_account_key"
-        settings[key_setting] = _read(config.key_file, "NoCredentials")
+        settings[key_setting] = _read_required_file(config.key_file, "NoCredentials")
     if config.ca_file is not None:
-        options["root_certificate"] = _read(config.ca_file, "UntrustedCertificate")
+        options["root_certificate"] = _read_required_file(config.ca_file, "UntrustedCertificate")
     return {"config": settings, "client_options": options, "retry_config": {"max_retries": 0}}
 
 
-def _read(path: str, reason: str) -> str:
+def _read_required_file(path: str, reason: str) -> str:
+    """Return the text of a key or CA file. Raises Rejected with `reason` if the file is unreadable or empty."""
     try:
         text = Path(path).read_text(encoding="utf-8-sig").strip()
     except OSError as error:

@@ -1,6 +1,7 @@
-"""An object store on Azure Blob Storage or Google Cloud Storage, using obstore. It retries only the parts of uploads.
+"""An object store on Azure Blob Storage or Google Cloud Storage, built on the obstore library.
 
-obstore differs from the contract of `ObjectStore` in these ways, which this module hides:
+The store retries only the parts of multipart uploads, and leaves all other retries to `RetryingStore`. Most of the code
+exists because obstore differs from the contract of `ObjectStore` in these ways:
 
 - It lists only whole path components, and may return keys before the start key.
 - Deleting a missing object, and reading a range after the end, are errors.
@@ -77,8 +78,10 @@ class CloudStore:
         self._prefix = f"{config.url.prefix}/" if config.url.prefix else ""
         self._client = CloudClientHolder(config)
         self._needs_order_check = config.url.provider is Provider.AZURE
+        """Whether the next put must first test that listings are sorted. Some Azure accounts sort keys differently."""
         self._order_lock = asyncio.Lock()
         self._abandoned: set[asyncio.Task[None]] = set()
+        """The multipart uploads whose callers were cancelled. They keep running until obstore has aborted them."""
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`. For an object of several parts, `if_absent` is not atomic."""
@@ -321,7 +324,11 @@ class _PartReader:
 
 
 def _plain_start(key: str) -> str:
-    """Return a plain path that sorts at or shortly before `key`."""
+    """Return a path that obstore accepts unchanged in a listing, and that sorts at or shortly before `key`.
+
+    obstore escapes or rejects some characters, so the key is cut before the first of them. The listing may then start
+    too early, and `CloudStore.list` drops the additional keys.
+    """
     match = _PLAIN_PATH.match(key)
     assert match is not None, "the pattern matches an empty text"
     plain, rest = match[0], key[match.end() :]

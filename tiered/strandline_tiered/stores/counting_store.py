@@ -32,6 +32,7 @@ GIB = 1 << 30
 KEYS_PER_LIST = 1000
 """Keys per page of a listing. Each page is one request."""
 KEYS_PER_DELETE = 1000
+"""The number of keys that one S3 request can delete."""
 
 
 class FailingOperation(NamedTuple):
@@ -43,11 +44,10 @@ class FailingOperation(NamedTuple):
 
 @dataclass(slots=True)
 class RequestCounts:
-    """Requests and bytes since startup. `gets` includes HEAD, and a failed request also counts under its own type.
+    """The requests and bytes that were sent to a bucket since startup, and the bucket's recent health.
 
-    `responses` counts the requests that prove the bucket usable: successes, `NoSuchObject` and `ObjectExists`.
-    `last_failure` is the message of the most recent other error. `failing` has the operations (put, get, list, delete)
-    whose last request failed, and `on_rejected` is called when a rejection adds one. These fields do not affect the cost.
+    The counters up to `bytes_got` determine the cost. They include failed requests, and `gets` includes HEAD requests.
+    The remaining fields tell the owner whether the bucket works.
     """
 
     puts: int = 0
@@ -57,10 +57,15 @@ class RequestCounts:
     bytes_put: int = 0
     bytes_got: int = 0
     failures: int = 0
+    """The requests that raised any exception, even `NoSuchObject` or a cancellation."""
     responses: int = field(default=0, compare=False)
+    """The requests that prove that the bucket is usable: successes, `NoSuchObject` and `ObjectExists`."""
     last_failure: str = field(default="", compare=False)
+    """The message of the most recent store error other than `NoSuchObject` and `ObjectExists`."""
     failing: dict[str, FailingOperation] = field(default_factory=dict, compare=False)
+    """The operations ("put", "get", "list", "delete") that currently fail. The next response removes an operation."""
     on_rejected: Callable[[], None] | None = field(default=None, compare=False)
+    """Called when an operation that was not in `failing` fails with `Rejected`."""
 
     def copy(self) -> RequestCounts:
         """Return a snapshot of the counts."""
@@ -81,24 +86,25 @@ class CountingStore:
         self.counts = RequestCounts()
 
     @contextlib.contextmanager
-    def _outcome(self, operation: str) -> Iterator[None]:
+    def _counting_outcome(self, operation: str) -> Iterator[None]:
         """Count the outcome of a request."""
         try:
             yield
         except BaseException as error:
-            self._failed(operation, error)
+            self._count_failure(operation, error)
             raise
-        self._responded(operation)
+        self._count_response(operation)
 
-    def _responded(self, operation: str) -> None:
+    def _count_response(self, operation: str) -> None:
         self.counts.responses += 1
         self.counts.failing.pop(operation, None)
 
-    def _failed(self, operation: str, error: BaseException) -> None:
+    def _count_failure(self, operation: str, error: BaseException) -> None:
         counts = self.counts
         counts.failures += 1
+        # These errors are correct responses about one key, so they show that the bucket works.
         if isinstance(error, NoSuchObject | ObjectExists):
-            self._responded(operation)
+            self._count_response(operation)
             return
         if not isinstance(error, ObjectStoreError):
             return  # A cancellation, for example, says nothing about the bucket.
@@ -125,13 +131,13 @@ class CountingStore:
         source = as_source(content)
         self.counts.puts += self._put_requests(source.size)
         self.counts.bytes_put += source.size
-        with self._outcome("put"):
+        with self._counting_outcome("put"):
             return await self._store.put(key, source, if_absent=if_absent)
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""
         self.counts.gets += 1
-        with self._outcome("get"):
+        with self._counting_outcome("get"):
             data = await self._store.get(key, start, end)
         self.counts.bytes_got += len(data)
         return data
@@ -139,7 +145,7 @@ class CountingStore:
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`. It is billed as a GET."""
         self.counts.gets += 1
-        with self._outcome("get"):
+        with self._counting_outcome("get"):
             return await self._store.head(key)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
@@ -154,10 +160,10 @@ class CountingStore:
         except GeneratorExit:
             raise  # The caller stopped early, which is not a failure.
         except BaseException as error:
-            self._failed("list", error)
+            self._count_failure("list", error)
             raise
         else:
-            self._responded("list")
+            self._count_response("list")
         finally:
             if key_count == 0:
                 self.counts.lists += 1  # An empty or failed listing also took a request.
@@ -165,13 +171,13 @@ class CountingStore:
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. It is billed like a put, but causes no traffic."""
         self.counts.puts += self._put_requests(source.size)
-        with self._outcome("put"):
+        with self._counting_outcome("put"):
             await self._store.copy(source, key)
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
         self.counts.deletes += -(-len(keys) // KEYS_PER_DELETE)
-        with self._outcome("delete"):
+        with self._counting_outcome("delete"):
             await self._store.delete(keys)
 
     async def close(self) -> None:

@@ -1,8 +1,13 @@
-"""An object store backed by a directory. It is the default of `strandline dev`.
+"""An object store that keeps its objects as files in a directory. It is the default of `strandline dev`.
 
-A key is a path under the root. A key component that is too long for a file name is split across nested directories. An
-object is written to a temporary file, synced and then renamed, so it appears atomically even across a power failure.
-With `if_absent`, `os.link` replaces the rename because it fails if the name exists. File I/O runs in a thread.
+A key is a path under the root. A key component that is too long for a file name is split across nested directories. All
+file I/O runs in threads, so that it does not block the event loop.
+
+An object must appear completely or not at all, even across a power failure. A put therefore has three steps:
+
+1. Write the content to a temporary file, and sync the file.
+2. Rename the file to its key. With `if_absent`, `os.link` is used instead, because it fails if the name exists.
+3. Sync the directories that lead to the file, so that the name is durable too.
 """
 
 from __future__ import annotations
@@ -32,9 +37,11 @@ from strandline_tiered.stores.object_store import (
 )
 
 _TEMPORARY = ".incoming"
+"""The subdirectory of the root that holds files while they are written."""
 _NOT_LISTED = (_TEMPORARY, "lost+found")
 """Subdirectories of the root that hold no objects. Only the superuser can read a volume's `lost+found`."""
 _PIECES_PER_SYNC = 8
+"""A put syncs its file after this many pieces of content, which is every 2 MiB."""
 _MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
 _CONTINUATION = "\\"
@@ -111,7 +118,8 @@ class DirectoryStore:
             with os.fdopen(handle, "wb") as file:
                 for number, piece in enumerate(pieces(source), 1):
                     file.write(piece)
-                    # The directory often shares a disk with the logs, whose syncs would wait for one large sync.
+                    # The directory often shares a disk with the broker's logs. One large sync at the end would delay the
+                    # syncs of those logs, so the file is synced in small steps.
                     if number % _PIECES_PER_SYNC == 0:
                         file.flush()
                         sync_file(file.fileno())
@@ -163,7 +171,10 @@ class DirectoryStore:
         raise FileNotFoundError(f"cannot create {path}")
 
     def _sync_names(self, directory: Path) -> None:
-        """Sync the directory of a new file, and its ancestors, which may also be new."""
+        """Make the name of a new file durable by syncing its directory and the ancestors, which may also be new.
+
+        The walk upwards ends at the root, or at a directory whose own name an earlier call has made durable.
+        """
         inodes: dict[str, int] = {}
         for folder in (directory, *directory.parents):
             descriptor = os.open(folder, os.O_RDONLY)

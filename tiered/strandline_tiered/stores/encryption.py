@@ -1,6 +1,11 @@
 """The server-side encryption that writers request from S3.
 
-Only a request that creates an object carries the headers. S3 rejects them on reads and on the parts of a multipart upload.
+S3 encrypts an object itself if the upload has certain headers, and a bucket policy can deny uploads that lack them.
+`Encryption` validates the user's settings and provides the request parameters for these headers. The key is managed
+either by S3 ("AES256") or by the AWS Key Management Service (KMS).
+
+Only a request that creates an object carries the headers. S3 rejects them on reads and on the parts of a multipart
+upload.
 A copy does not inherit the encryption of its source, so it carries them too.
 
 Under KMS, an ETag is not the MD5 of the content. The S3 store treats ETags as opaque, and verifies uploads with CRC-32C.

@@ -1,11 +1,16 @@
-"""Reads a versioned bucket as it was at an earlier time (design 7.9).
+"""Reads a versioned bucket as it was at an earlier time, so that a restore can recover deleted data (design 7.9).
 
 A versioned bucket keeps the content of a deleted object as a *version*, and records the deletion as a *delete marker*.
-Our objects are immutable, so the bucket as of a time looks like the bucket of a cluster that was lost at that time.
+`History` is the interface to these versions. Two *views* present them as an ordinary `ObjectStore`, so the usual restore
+code can read them:
 
-Some objects form a *series*, of which readers use only the highest: points, cluster records, manifests and snapshots.
-If only the delete marker of such an object remains, a reader would silently use a lower one. The views therefore list
-the object, and reading it raises `VersionLost`.
+- `AsOfStore` shows the objects that existed at one time. Our objects are immutable, so this looks like the bucket of a
+  cluster that was lost at that time.
+- `UndeletedStore` shows every object that the bucket has or had.
+
+A version can expire and leave only its delete marker. That is dangerous for objects that form a *series*, in which
+readers use only the highest name: restore points, cluster records, manifests and snapshots. If a view omitted the lost
+object, a reader would silently use an older one. The views therefore list it, and reading it raises `VersionLost`.
 """
 
 from __future__ import annotations
@@ -151,9 +156,11 @@ class AsOfStore(_View):
         super().__init__(history)
         self._time_ms = time_ms - time_ms % 1000
         self._listings: dict[str, Sequence[ObjectInfo]] = {}
+        """The results of complete listings, by prefix. The past does not change, so they never become stale."""
 
     def _readable(self, versions: Sequence[Version]) -> Version | None:
-        # Server clocks differ, so a referenced object may seem to be created too late or deleted too early.
+        # The clocks of the bucket's servers differ, so an object that a manifest references may seem to be created just
+        # after the time, or deleted just before it. A read by key therefore tolerates `CLOCK_SKEW_MS` both ways.
         original = versions[0]
         created_after_ms = original.modified_ms - self._time_ms
         if not original.is_delete_marker and 0 <= created_after_ms < CLOCK_SKEW_MS:

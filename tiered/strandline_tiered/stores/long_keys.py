@@ -1,10 +1,14 @@
-"""Stores the keys of topics with very long names on servers that limit the length of a path component.
+"""Lets topics with very long names be stored on servers that limit the length of a key's components.
 
-MinIO and other servers that keep objects in files reject a component of more than 255 bytes. A topic's component also
-has its id, so names of 219 to 249 characters exceed that limit. Such a key is stored with its component split in two.
+A *component* is the text between two slashes. MinIO and other servers that keep objects in files reject a component of
+more than 255 bytes. One component holds a topic's name and id, so names of 219 to 249 characters exceed that limit.
 
-A server either accepts or rejects all long components, so a bucket has only one form. The store tries the ordinary key
-first and needs no state. Other keys cost no additional request.
+A key with such a component has two *forms*. The *ordinary* form is the key as the caller knows it. The *split* form has
+"!/" after the first 200 characters of the component. `LongKeyStore` tries the ordinary form first, and the split form if
+that fails. Callers see only ordinary keys.
+
+A server either accepts or rejects all long components, so a bucket contains only one form and the store needs no state.
+Keys without a long component cost no additional request.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ _LONG_COMPONENT = re.compile(r"(?<![^/])([^/]{200})([^/]{56,})")
 """A whole component of more than 255 characters, as its first 200 characters and the rest."""
 
 
-def _split(key: str) -> str:
+def _split_form(key: str) -> str:
     return _LONG_COMPONENT.sub(rf"\1{_JOINT}\2", key)
 
 
@@ -35,12 +39,13 @@ class LongKeyStore:
         self._store = store
 
     async def _in_either_form(self, key: str, request: Callable[[str], Awaitable[T]]) -> T:
+        """Send `request` with the ordinary key. If a long key is invalid or missing, send it again with the split form."""
         try:
             return await request(key)
         except (InvalidKey, NoSuchObject):
-            if _split(key) == key:
+            if _split_form(key) == key:
                 raise
-        return await request(_split(key))
+        return await request(_split_form(key))
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
@@ -56,22 +61,22 @@ class LongKeyStore:
         """See `ObjectStore.head`."""
         # The response to a HEAD has no body, so it cannot say that the key is invalid. A GET finds the form.
         form = key
-        if _split(key) != key:
+        if _split_form(key) != key:
             try:
                 await self._store.get(key, 0, 1)
             except (InvalidKey, NoSuchObject):
-                form = _split(key)
+                form = _split_form(key)
         return (await self._store.head(form))._replace(key=key)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
-        if _split(prefix) != prefix:
+        if _split_form(prefix) != prefix:
             # A long prefix matches the keys of only one form, so both forms are listed.
             with contextlib.suppress(InvalidKey):
                 async for info in self._store.list(prefix, after=after):
                     yield info
         # With a short prefix, `after` is a key of either form, and its split form sorts before its ordinary one.
-        async for info in self._store.list(_split(prefix), after=_split(after)):
+        async for info in self._store.list(_split_form(prefix), after=_split_form(after)):
             if _JOINT in info.key:
                 yield ObjectInfo(info.key.replace(_JOINT, ""), info.size)
             elif info.key > after:
@@ -82,14 +87,14 @@ class LongKeyStore:
         try:
             await self._store.copy(source, key)
         except (InvalidKey, NoSuchObject):
-            if (_split(source.key), _split(key)) == (source.key, key):
+            if (_split_form(source.key), _split_form(key)) == (source.key, key):
                 raise
-            await self._store.copy(source._replace(key=_split(source.key)), _split(key))
+            await self._store.copy(source._replace(key=_split_form(source.key)), _split_form(key))
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
-        await self._store.delete([_split(key) for key in keys])
-        long_keys = [key for key in keys if _split(key) != key]
+        await self._store.delete([_split_form(key) for key in keys])
+        long_keys = [key for key in keys if _split_form(key) != key]
         if long_keys:
             # A server that accepts long components has these objects under their ordinary keys.
             with contextlib.suppress(InvalidKey):

@@ -11,7 +11,8 @@ A store guarantees only the following:
 - A put or delete with an unknown outcome (`Unavailable`, cancellation) may still take effect at any later time.
 - `if_absent` is an additional safeguard where the store supports it. Callers must not rely on it.
 
-Callers ensure that each key is written by only one process and with only one content (design invariant 4).
+Callers ensure that each key is written by only one process and with only one content (design invariant 4). A put that
+is repeated or takes effect late therefore cannot overwrite an object with different data.
 
 A segment can be larger than a broker's memory, so `put` accepts a `Source`, which the store reads in pieces.
 """
@@ -69,7 +70,7 @@ class Rejected(ObjectStoreError):  # noqa: N818 - names what was found
     """The store rejected the request because of permissions, credentials, the bucket, the region or the clock.
 
     Nothing was written. An administrator must fix the cause, so long-running callers retry only occasionally. `reason`
-    is a single word for conditions, such as `AccessDenied` or `NoSuchBucket`.
+    is a single word for the status conditions of a Kubernetes resource, such as `AccessDenied` or `NoSuchBucket`.
     """
 
     def __init__(self, reason: str, message: str) -> None:
@@ -177,6 +178,9 @@ class PartsSource:
     def __init__(self, parts: Sequence[bytes | memoryview]) -> None:
         self._parts = [memoryview(part).cast("B") for part in parts if len(part)]
         self._ends = list(accumulate(map(len, self._parts)))
+        """For each buffer, the position in the whole content at which it ends. `read` searches here for its first
+        buffer.
+        """
         self.size = self._ends[-1] if self._ends else 0
 
     def read(self, start: int, length: int) -> bytes | memoryview:

@@ -1,4 +1,12 @@
-"""Opens the bucket that a configuration names: a directory, or a URL (see `BucketUrl`)."""
+"""Opens the bucket that a configuration names, which is a directory or a URL (see `BucketUrl`).
+
+Callers get the same interface for every provider. A request passes through these layers, in order:
+
+1. `RetryingStore` adds timeouts and retries.
+2. `CountingStore` counts requests. It comes after the retries, because the provider bills every attempt.
+3. For S3 only, `LongKeyStore` adapts keys that are too long for some servers.
+4. `S3Store`, `CloudStore` or `DirectoryStore` performs the request.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,7 @@ from strandline_tiered.stores.retrying_store import RetryingStore, RetryPolicy
 
 
 class _StoreWithHistory(RetryingStore):
-    """See `HasHistory`."""
+    """A store that also gives access to the earlier versions of its objects (see `HasHistory`). Only S3 offers this."""
 
     def __init__(self, store: ObjectStore, policy: RetryPolicy | None, history: History) -> None:
         super().__init__(store, policy)

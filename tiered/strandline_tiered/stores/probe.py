@@ -35,8 +35,11 @@ class Capabilities:
     reason: str = "Ready"
     problem: str = ""
     range_reads: bool = False
+    """Whether a read of a byte range returned exactly that range."""
     list_after_put: bool = False
+    """Whether a listing showed an object immediately after it was written."""
     delete: bool = False
+    """Whether an object was gone immediately after it was deleted."""
     large_objects: bool | None = None
     """Whether multipart uploads work. None if they were not tested."""
     conditional_writes: bool = False
@@ -82,6 +85,8 @@ async def probe(
 
 
 async def _probe_small(store: ObjectStore, key: str, capabilities: Capabilities) -> Capabilities:
+    """Test listings, range reads and conditional writes with one small object. Return `capabilities` with the results."""
+    # The pattern does not repeat within the tested range, so bytes from the start of the object cannot match it.
     content = bytes(number % 251 for number in range(SMALL_BYTES))
     await store.put(key, [content], if_absent=True)
     listed_keys = [info.key async for info in store.list(key)]
@@ -100,6 +105,7 @@ async def _probe_small(store: ObjectStore, key: str, capabilities: Capabilities)
 
 
 async def _probe_large(store: ObjectStore, key: str, size: int, capabilities: Capabilities) -> Capabilities:
+    """Test a multipart upload, by comparing the size and the last bytes. Return `capabilities` with the result."""
     piece = bytes(range(256)) * 4096
     parts = [piece] * (size // len(piece)) + [piece[: size % len(piece)]]
     try:

@@ -3,9 +3,9 @@
 Only `Unavailable` is retried. The backoff is uniformly random up to a limit that doubles with each attempt (AWS's "full
 jitter"), and is never shorter than the delay that the store requested.
 
-A retried put sends the same content to the same key, so a duplicate or late write is harmless (invariant 4). After an
-attempt with an unknown outcome, `ObjectExists` may mean that this attempt succeeded. The stored object is then compared
-with the source.
+A retried put sends the same content to the same key, so a duplicate or late write is harmless (invariant 4). A put with
+`if_absent` needs more care. If the first attempt stores the object but its response is lost, the second attempt fails
+with `ObjectExists`. The store then reads the object back, and reports success if it equals the content of the put.
 """
 
 from __future__ import annotations
@@ -46,8 +46,11 @@ class RetryPolicy:
     deadline_s: float = 60.0
     """Time limit for one operation, including all its attempts."""
     attempt_timeout_s: float = 30.0
+    """Time limit for one attempt, so that a request that hangs leaves time for another."""
     slowest_bytes_per_s: int = 1 << 20
+    """The lowest transfer rate that is tolerated. At the default, a 100 MiB object gets 100 additional seconds."""
     first_wait_s: float = 0.1
+    """The maximum backoff after the first failure. It doubles with each further failure, up to `longest_wait_s`."""
     longest_wait_s: float = 10.0
 
     def allowance_s(self, size: int) -> float:
@@ -56,6 +59,7 @@ class RetryPolicy:
 
     def longest_wait(self, failures: int) -> float:
         """Return the maximum backoff after this many consecutive failures."""
+        # The exponent is limited so that the power cannot overflow after very many failures.
         return min(self.longest_wait_s, self.first_wait_s * 2.0 ** min(failures - 1, 60))
 
 

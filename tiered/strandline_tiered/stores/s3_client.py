@@ -46,6 +46,7 @@ logger = logging.getLogger(__name__)
 MIN_PART_BYTES = 5 << 20
 """S3's minimum size for every part of a multipart upload except the last."""
 MAX_PARTS = 10_000
+"""S3's limit on the number of parts in one multipart upload."""
 MAX_SERVER_MESSAGE_CHARS = 200
 """Maximum number of characters quoted from a server's error message."""
 # S3 error codes, grouped by the exception that they map to.
@@ -237,6 +238,7 @@ def error_from_response(operation: str, key: str, response: dict[str, Any]) -> O
         return CorruptResponse(message)
     if code in _REJECTED:
         return Rejected(code, message)
+    # A response without a body, such as that to a HEAD request, has no error code, so its status decides.
     if code == str(status) and status in _STATUS_REASONS:
         return Rejected(_STATUS_REASONS[status], message)
     if 400 <= status < 500 and status not in _TRANSIENT_STATUS and code not in _TRANSIENT:
@@ -255,12 +257,13 @@ def _shorten(message: str) -> str:
 
 
 class _SharedClient:
-    """A client, and the requests that use it."""
+    """A client with a count of its users, so that a replaced client is closed only after its last request."""
 
     def __init__(self, client: S3Client, connections: contextlib.AsyncExitStack, created_at: float) -> None:
         self.client = client
         self.connections = connections
         self.created_at = created_at
+        """When the credentials were last loaded, or a reload last failed, by the event loop's clock."""
         self.users = 0
         self.replaced = False
 
@@ -273,12 +276,15 @@ class ClientHolder:
         self._files = files_of(config.credentials_directory)
         if config.ca_file is not None:
             self._files += (config.ca_file,)
-        self._open: _SharedClient | None = None
+        self._active: _SharedClient | None = None
         self._creation_lock = asyncio.Lock()
         self._files_signature = signature(())
+        """A fingerprint of the credential and CA files at the last load. A different fingerprint triggers a reload."""
         self._next_check_at = 0.0
         self._needs_reload = False
+        """Set when the files change or the server rejects the credentials. The next request then replaces the client."""
         self._closing: set[asyncio.Task[None]] = set()
+        """The tasks that are closing replaced clients. `close` waits for them."""
 
     @contextlib.asynccontextmanager
     async def use(self) -> AsyncIterator[S3Client]:
@@ -293,24 +299,24 @@ class ClientHolder:
 
     def credentials_rejected(self) -> None:
         """Reload the credentials before the next request, unless they were loaded recently."""
-        if self._open is not None and self._now() - self._open.created_at >= RENEWAL_INTERVAL_S:
+        if self._active is not None and self._now() - self._active.created_at >= RENEWAL_INTERVAL_S:
             self._needs_reload = True
 
     async def close(self) -> None:
         """Close all connections. A later request creates a new client."""
-        former, self._open = self._open, None
+        former, self._active = self._active, None
         if former is not None:
             await former.connections.aclose()
         await asyncio.gather(*self._closing, return_exceptions=True)
 
     async def _current(self) -> _SharedClient:
-        if self._open is None or self._poll_for_reload():
+        if self._active is None or self._poll_for_reload():
             async with self._creation_lock:
                 # Another task may have replaced the client while this one waited for the lock.
-                if self._open is None or self._poll_for_reload():
+                if self._active is None or self._poll_for_reload():
                     await self._replace()
-        assert self._open is not None, "`_replace` sets a client or raises"
-        return self._open
+        assert self._active is not None, "`_replace` sets a client or raises"
+        return self._active
 
     def _poll_for_reload(self) -> bool:
         """Check the files for changes if a check is due, and return whether the client must be replaced."""
@@ -321,12 +327,12 @@ class ClientHolder:
 
     async def _replace(self) -> None:
         """Create a new client. On failure keep the old one, because the files may be only partly written."""
-        former = self._open
+        former = self._active
         self._files_signature = signature(self._files)
         self._needs_reload = False
         try:
             with foreign_errors("connect to", self._config.bucket):
-                self._open = await self._create()
+                self._active = await self._create()
         except ObjectStoreError as error:
             if former is None:
                 raise

@@ -1,8 +1,13 @@
-"""The versions in an S3 bucket.
+"""Implements `History` for S3, so that a restore can list and read the earlier versions of objects.
 
-S3 lists versions in the order of their keys. SeaweedFS walks directories instead, so it reaches `points/NAME/0.part`
-before `points/NAME.point`, which is the lower key. If a page ends at such a part, the next page starts after it and skips
-the point. The point is therefore listed by its own key. No other name of ours extends the name of a directory beside it.
+S3 returns versions in pages, sorted by key, and the versions of one key may span several pages. `S3History.versions`
+regroups them by key. The class also reads the bucket's *lifecycle rules*, which determine how long old versions are
+kept.
+
+One server needs a workaround. A restore point is stored as `points/NAME.point`, with additional objects called *parts*,
+such as `points/NAME/0.part`. The point has the lower key, but SeaweedFS walks directories and reaches the parts first.
+If a page ends at a part, the next page starts after that key and skips the point. In that case, the point is listed with
+a separate request. No other object of ours has a name that extends the name of a directory beside it.
 
 Source: S3 API reference, ListObjectVersions, GetBucketVersioning, GetBucketLifecycleConfiguration.
 """
@@ -88,6 +93,7 @@ class S3History:
 
     async def versions(self, prefix: str, *, after: str = "") -> AsyncIterator[Sequence[Version]]:
         """See `History.versions`."""
+        # The keys that were listed but not yielded yet, because more of their versions may follow.
         pending: dict[str, list[_Entry]] = {}
         last_yielded = after
         async for page in self._pages(prefix, after):

@@ -58,6 +58,7 @@ from strandline_tiered.stores.workers import run_workers
 logger = logging.getLogger(__name__)
 
 ABORT_TIMEOUT_S = 10.0
+"""How long a failed or cancelled upload waits for the server to discard its parts."""
 
 MAX_BATCH = 1000
 """S3's limit on the keys in one DeleteObjects request or one page of a listing."""
@@ -99,7 +100,7 @@ class S3Store:
 
     async def _put(self, key: str, source: Source, *, if_absent: bool) -> None:
         async with self.request("put", key) as client:
-            await self._uploader.put(client, self._full(key), source, if_absent=if_absent)
+            await self._uploader.put(client, self._full_key(key), source, if_absent=if_absent)
 
     async def get(self, key: str, start: int = 0, end: int | None = None, *, version_id: str = "") -> bytes:
         """See `ObjectStore.get`. Without `version_id`, it reads the current version."""
@@ -126,7 +127,9 @@ class S3Store:
         whole = start == 0 and end is None
         async with self.request("get", key) as client:
             try:
-                response = await client.get_object(Bucket=self._config.bucket, Key=self._full(key), **headers)
+                response = await client.get_object(
+                    Bucket=self._config.bucket, Key=self._full_key(key), **headers
+                )
             except client.exceptions.ClientError as error:
                 if error.response["ResponseMetadata"]["HTTPStatusCode"] == 416:
                     return b""  # the object ends before the range begins
@@ -140,7 +143,7 @@ class S3Store:
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`. A HEAD response does not distinguish a missing bucket from a missing object."""
         async with self.request("head", key) as client:
-            response = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
+            response = await client.head_object(Bucket=self._config.bucket, Key=self._full_key(key))
             modified = response.get("LastModified")
             modified_ms = int(modified.timestamp() * 1000) if modified else None
             return ObjectInfo(key, response["ContentLength"], modified_ms)
@@ -172,9 +175,9 @@ class S3Store:
             await copy_object(
                 client,
                 self._config,
-                self._full(source.key),
+                self._full_key(source.key),
                 source.size,
-                self._full(key),
+                self._full_key(key),
                 self._encryption_params,
                 version_id,
             )
@@ -202,7 +205,7 @@ class S3Store:
         async with self.request("delete", what) as client:
             response = await client.delete_objects(
                 Bucket=self._config.bucket,
-                Delete={"Objects": [{"Key": self._full(key)} for key in keys], "Quiet": True},
+                Delete={"Objects": [{"Key": self._full_key(key)} for key in keys], "Quiet": True},
             )
             for error in response.get("Errors", ()):
                 key = error.get("Key", "")[len(self._prefix) :]
@@ -219,11 +222,11 @@ class S3Store:
             for key in waiting:
                 with contextlib.suppress(NoSuchObject):
                     async with self.request("delete", key) as client:
-                        await client.delete_object(Bucket=self._config.bucket, Key=self._full(key))
+                        await client.delete_object(Bucket=self._config.bucket, Key=self._full_key(key))
 
         await run_workers(min(SINGLE_DELETES, len(keys)), worker)
 
-    def _full(self, key: str) -> str:
+    def _full_key(self, key: str) -> str:
         return self._prefix + key
 
     @contextlib.asynccontextmanager
@@ -277,17 +280,23 @@ class Uploader:
         self._config = config
         self._encryption_params = encryption_params
         self.crc_verified: bool | None = None
-        """Whether the server checks CRC-32C. None until the first response."""
+        """Whether the server checks CRC-32C. It decides which checksums an upload carries:
+
+        - None: no response has shown it yet, so send both CRC-32C and MD5.
+        - True: the server returned a CRC-32C, so send only that.
+        - False: the server ignored or rejected the header, so send only MD5.
+        """
 
     async def put(self, client: S3Client, key: str, source: Source, *, if_absent: bool) -> None:
         """Store `source` under the full key. Raises the same errors as `ObjectStore.put`."""
         # A concurrent upload may change `crc_verified` while this one is in flight.
-        is_trial = self.crc_verified is None
+        is_crc_support_unknown = self.crc_verified is None
         try:
             await self._put(client, key, source, if_absent=if_absent)
         except Rejected as rejected:
-            if not is_trial or rejected.reason not in UNKNOWN_HEADER:
+            if not is_crc_support_unknown or rejected.reason not in UNKNOWN_HEADER:
                 raise
+            # The server may have rejected the CRC-32C header, so repeat the upload with MD5 only.
             self.crc_verified = False
             try:
                 await self._put(client, key, source, if_absent=if_absent)
@@ -365,7 +374,12 @@ class Uploader:
 
 
 class _BodyUpload:
-    """The upload of one body. Computes its checksums, translates errors and verifies the server's checksum."""
+    """A context manager around one request that uploads a whole object or one part.
+
+    On entry, it computes the checksum headers. The caller sends `body` with `checksums`, and passes the response to
+    `verify_response`. On exit, an exception of the client library is replaced by the source's read error if there was
+    one, and is otherwise translated into an `ObjectStoreError`.
+    """
 
     def __init__(
         self, uploader: Uploader, operation: str, key: str, source: Source, start: int, length: int
@@ -398,7 +412,10 @@ class _BodyUpload:
             raise error
 
     def verify_response(self, response: Any) -> None:
-        """Compare the server's checksum with ours. Raises CorruptResponse."""
+        """Compare the server's checksum with ours, and record in the uploader whether the server returns checksums.
+
+        Raises CorruptResponse if the checksums differ or the response has no ETag.
+        """
         server_checksum = response.get("ChecksumCRC32C")
         sent_checksum = self.checksums.get("ChecksumCRC32C")
         self._uploader.crc_verified = server_checksum is not None

@@ -14,7 +14,10 @@ T = TypeVar("T")
 
 
 async def run_workers(count: int, worker: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run `count` workers to completion. The first failure cancels the others and is raised."""
+    """Run `count` workers to completion. The first failure cancels the others and is raised.
+
+    No worker is still running when this function returns or raises, so the caller can then release what the workers use.
+    """
     tasks = [asyncio.ensure_future(worker()) for _ in range(count)]
     try:
         await asyncio.gather(*tasks)
