@@ -1,5 +1,10 @@
 """The running `strandline dev`: controllers, the manifests directory, broker processes, signals and the live table.
 
+`strandline dev` runs a cluster on one machine, without Kubernetes. `DevSession` takes over Kubernetes' duties: it keeps
+the cluster's objects in SQLite, runs the operator's controllers, and restarts brokers that exit. Each broker announces
+itself in a Lease object. The Lease's *incarnation* identifies the process that wrote it, so the session can tell a new
+broker's Lease from one that the previous run has left.
+
 `dev` starts the broker processes first and imports this module while they recover their logs.
 
 The processes follow `Cluster.spec.replicas` like the pods of a StatefulSet. A new broker starts at once, and a leaving
@@ -112,7 +117,9 @@ class DevSession:
         # The incarnation that each broker had before this run. A Lease with that incarnation is outdated.
         self._former_incarnations = dict(former)
         self._loop = asyncio.get_running_loop()
+        # Set by a signal or a fatal failure. `run` waits for this event and then shuts everything down.
         self._end = asyncio.Event()
+        # The first fatal failure, which `run` prints before it returns the exit code 1.
         self._failure: str | None = None
         # Whether the first `ready` line has been printed.
         self._ready = False
@@ -120,7 +127,7 @@ class DevSession:
         self._announced_ids: list[int] = []
         # Why the last start of a new broker failed.
         self._start_error = ""
-        # Set when the number of brokers may have to change.
+        # Set when the number of brokers may have to change. `_follow_replicas` waits for this event and clears it.
         self._scaling_due = asyncio.Event()
         # The number of quick exits in a row of each broker, until the cluster is first ready.
         self._failed_starts: dict[int, int] = {}
@@ -220,6 +227,7 @@ class DevSession:
                         )
 
     def _on_signal(self) -> None:
+        """Begin an orderly shutdown, or kill the brokers if a shutdown has already begun."""
         if self._end.is_set():
             self.note("stopping immediately")
             self.supervisor.kill()
@@ -516,6 +524,7 @@ class DevSession:
         self._start_error = problem
 
     def _broker_gone(self, process: BrokerProcess) -> None:
+        """Handle a broker that has exited and will not be restarted, which may let other brokers start."""
         folder = self._options.data_dir.broker_dir(process.broker_id)
         if may_remove(self.controller.view.state, process.broker_id):
             self.note(

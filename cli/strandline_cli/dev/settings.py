@@ -1,6 +1,9 @@
 """Warns when `strandline dev` starts without a protective broker setting that its last start had.
 
-Broker settings of `--config` apply to one start only. `settings.json` lists the names of the protective ones.
+A broker setting from `--config` applies to one start only. A user who forgets `ssl_client_auth` at the next start would
+therefore silently get a cluster that requires no client certificates. A setting is *protective* if omitting it has such
+an effect on security or data. Each start records the names of its protective settings in `settings.json`, so that the
+next start can compare.
 """
 
 from __future__ import annotations

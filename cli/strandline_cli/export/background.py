@@ -1,4 +1,9 @@
-"""Lets blocking code use asynchronous code, even in a thread whose event loop is running, as in Jupyter."""
+"""Lets blocking code use asynchronous code, even in a thread whose event loop is running, as in Jupyter.
+
+The sources of records are asynchronous, but an export offers ordinary functions and iterators. `asyncio.run` cannot
+connect the two, because it fails in a thread that already runs an event loop. `iterate` and `run` therefore start a
+separate thread with its own loop, and the caller blocks until that thread delivers a result.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
 """Reads a topic from its bucket, without a broker.
 
-The brokers' own `BucketLog` finds, verifies and caches the batches, so both sources seek by the same rules. Brokers may be
-running meanwhile. If an object has vanished, the reader continues at the same offset with the newest manifest.
+Brokers upload each partition to the bucket as segment objects, together with a *manifest* that lists which object holds
+which offsets. `BucketSource` reads these objects with the brokers' own `BucketLog`, so a read from the bucket finds and
+verifies batches by the same rules as a read from a broker.
+
+Brokers may be running meanwhile, and may delete an object after the reader has loaded the manifest that lists it. The
+reader then loads the newest manifest and continues at the same offset.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 T = TypeVar("T")
 OpenStore = Callable[[], AbstractAsyncContextManager[ObjectStore]]
-"""Opens a bucket, and translates Rejected and Unavailable."""
+"""Opens a bucket. The context manager turns the store's errors Rejected and Unavailable into errors for the user."""
 
 _CACHE_BYTES: Final = 48 << 20
 _SLICE_BYTES: Final = 2 << 20
@@ -89,7 +93,11 @@ class BucketSource:
         )
 
     async def _require_nothing_uploaded(self, keys: PartitionKeys) -> None:
-        """Raise CommandError unless a partition without a manifest has its leader's claim and no segment."""
+        """Raise CommandError unless a partition without a manifest can safely be treated as empty.
+
+        A leader writes a claim object before it uploads records. A partition with a claim and no segment has therefore
+        uploaded nothing yet. Segments without a manifest, or no objects at all, may mean that objects were lost.
+        """
         has_objects = False
         async for info in self._store.list(keys.prefix):
             has_objects = True
@@ -131,7 +139,11 @@ class BucketSource:
         return False
 
     async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
-        """See `Source`. Only the partitions that have their turn keep a manifest in memory."""
+        """Yield slices that cover the ranges, as `Source.read` describes.
+
+        Each partition that is being read keeps its manifest in memory, so only `_PARTITIONS_AT_ONCE` are active at a
+        time. After `_TURN_BYTES`, an active partition goes to the end of the queue, so that the others get a turn.
+        """
         unread = {partition: offsets for partition, offsets in ranges.items() if offsets}
         waiting = deque(unread)
         active: dict[int, _StoredPartition] = {}

@@ -1,4 +1,9 @@
-"""Finds the cluster and the topic that a user means in a bucket. All functions also raise Rejected and Unavailable."""
+"""Finds the cluster and the topic that a user means in a bucket. All functions also raise Rejected and Unavailable.
+
+A name alone can be ambiguous. A bucket holds several clusters if one was restored from another, and several topics of
+one name (*namesakes*) if a topic was deleted and created again. By default, this module chooses the current cluster and
+the topic that is not deleted. A user selects another topic with its *label*, `NAME-ID`.
+"""
 
 from __future__ import annotations
 
@@ -118,6 +123,7 @@ async def _load(store: ObjectStore, keys: TopicKeys) -> StoredTopic:
 
 
 def _choose_live(name: str, namesakes: Sequence[StoredTopic]) -> StoredTopic:
+    """Return the newest namesake that is not deleted, with a warning for each older one. Raises CommandError."""
     live = [topic for topic in namesakes if topic.manifest.deleted_at_ms is None]
     if not live:
         kept = [topic.label for topic in namesakes if topic.manifest.name != FINAL]

@@ -1,4 +1,10 @@
-"""Selects the batches of a slice that a `read_committed` consumer gets. This module does no I/O, and needs no pyarrow."""
+"""Selects the batches of a slice that a `read_committed` consumer gets. This module does no I/O, and needs no pyarrow.
+
+A slice (see `Slice`) holds batches as the log stores them, including those of aborted transactions and the *markers*
+that end transactions. It also lists the aborted transactions. The filter walks through the batches in order. When it
+reaches the first offset of an aborted transaction, it drops that producer's transactional batches until the
+transaction's abort marker or last offset.
+"""
 
 from __future__ import annotations
 

@@ -18,7 +18,8 @@ from strandline_cli.client.gaps import Cause, Extent
 from strandline_cli.errors import CommandError
 
 UNTIL_MARKER: Final = (1 << 63) - 1
-"""The last offset of an aborted transaction from a Fetch response, which reports only the first one."""
+"""Stands for the unknown last offset of an aborted transaction. A Fetch response reports only the first offset, so the
+transaction lasts until the reader meets its abort marker."""
 NEXT_STEPS: Final = {
     Cause.DELETED: "read the topic again from a later position, or raise its retention",
     Cause.UNAVAILABLE: "find the cause with `strandline status`, or read the offsets before and after them separately",
@@ -50,6 +51,7 @@ class Slice(NamedTuple):
 class PartitionState(NamedTuple):
     """A partition at the time of a snapshot."""
 
+    # The log start, the first readable offset and the end offset.
     extent: Extent
     stable_end: int
     """The last stable offset. Every transaction below it has ended."""
@@ -110,7 +112,11 @@ def choose_partitions(topic: str, count: int, chosen: Collection[int] | None) ->
 
 
 def covered_offsets(data: Buffer, wanted: range) -> range:
-    """Return the wanted offsets up to the end of the last complete batch. Raises DecodeError."""
+    """Return the part of `wanted` that the complete batches in `data` cover. Raises DecodeError.
+
+    A size limit may cut off the last batch. If offsets 10 to 99 are wanted and the last complete batch ends with offset
+    49, the result is `range(10, 50)`, and the next read starts at 50. Without a complete batch, the result is empty.
+    """
     next_offset = wanted.start
     # The format of each batch is checked before `iter_batches` reads its header.
     _check_format(data, 0)

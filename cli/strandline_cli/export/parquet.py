@@ -1,4 +1,8 @@
-"""Writes rows to a Parquet file that is either complete or absent, and reads the types of such a file."""
+"""Writes rows to a Parquet file that is either complete or absent, and reads the types of such a file.
+
+An export can fail or be interrupted halfway. The rows therefore go to a temporary file in the destination's directory,
+which is synced and renamed only after the last row. Until then, an earlier file of that name stays intact.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def check_destination(path: Path) -> None:
     try:
         if str(path) == "-" or (path.exists() and not path.is_file()):
             raise CommandError(f"{path} is not a regular file; name a file such as records.parquet")
-        # A rename needs no permission on the file that it replaces.
+        # The final rename would replace even a write-protected file, so the protection is checked here.
         if path.exists() and not os.access(path, os.W_OK):
             raise CommandError(f"{path} is write-protected; remove it, or name another file")
         if not path.resolve().parent.is_dir():

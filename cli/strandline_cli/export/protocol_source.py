@@ -1,7 +1,11 @@
 """Reads a topic from Strandline or Apache Kafka through the Kafka protocol, with `read_committed`.
 
-A read goes in rounds, and each round fetches from several leaders at once. Temporary errors are retried with new metadata,
-until no partition has advanced for a while.
+`ProtocolSource` implements `Source` for a running cluster. It reads in *rounds*. A round sends one Fetch request to
+each of several leaders at once, and waits for all responses. After a temporary error, the next round uses new metadata.
+The read fails if no partition has advanced for a while (see `Retries`).
+
+Each metadata refresh during a read is *pinned* to the snapshot: the cluster id and the topic id must be unchanged,
+because the same offsets could otherwise hold different records.
 """
 
 from __future__ import annotations
@@ -56,7 +60,8 @@ _PARTITIONS_PER_FETCH: Final = 256
 _FETCH_WAIT_MS: Final = 500
 _RETRY_PAUSE_S: Final = 0.5
 _MIN_ATTEMPTS: Final = 5
-"""A broker may delay a single response for long because of a quota."""
+"""The attempts to make even after the deadline. A quota can delay a single response until the deadline has passed."""
+# These errors count as temporary but are usually permanent, so their retries have the shorter timeout below.
 _RARELY_TEMPORARY: Final = frozenset(
     {ErrorCode.CORRUPT_MESSAGE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 )
@@ -368,7 +373,12 @@ def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Sl
 
 
 def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
-    """Return the offsets whose records a successful fetch has passed over or replaced, unless they were compacted."""
+    """Return the offsets whose records were lost although the fetch has succeeded, or None.
+
+    A loss shows in two ways. The first batch may start after the requested offset, for a reason other than compaction.
+    Or a batch may have a later leader epoch than the snapshot, which means that the log was truncated and written
+    again.
+    """
     is_epoch_known = state.leader_epoch >= 0
     for position, header in iter_batches(row.records):
         if position == 0 and header.base_offset > offsets.start:

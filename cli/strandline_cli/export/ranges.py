@@ -1,6 +1,10 @@
 """Fixes the offsets that a read covers, by the rules of `consume --from` and `--to`.
 
-There is one difference. If the start is an offset that was deleted, `consume` warns and skips ahead, and a read fails.
+A user gives *positions*: the beginning, the end, a time, an offset, or a negative number for the last N records.
+`make_plan` turns them into one range of offsets for each partition. It does so once, so that repeated reads cover the
+same offsets while producers keep writing. A range never extends past the last stable offset.
+
+One rule differs from `consume`. If the start offset was deleted, `consume` warns and skips ahead, but a read fails.
 """
 
 from __future__ import annotations
@@ -209,7 +213,11 @@ def _warn_about_ends(snapshot: Snapshot, selection: Selection, ends: Mapping[int
 async def _warn_about_older(
     source: Source, snapshot: Snapshot, ranges: Mapping[int, range], end_ms: int
 ) -> list[str]:
-    """Report older records shortly after the end. Including them would repeat them in a read that starts at that time."""
+    """Warn if records shortly after the end of a range have timestamps before the end time.
+
+    A range ends at the first record that has reached `end_ms`, but timestamps can be out of order. The older records
+    after that one stay excluded, because a second read that starts at `end_ms` would return them again.
+    """
     lookahead = {
         partition: range(offsets.stop, snapshot.partitions[partition].stable_end)[:LOOKAHEAD_OFFSETS]
         for partition, offsets in ranges.items()

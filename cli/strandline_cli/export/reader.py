@@ -1,4 +1,10 @@
-"""Reads the fixed ranges of a topic as decoded rows, as often as the caller wants."""
+"""Reads the fixed ranges of a topic as decoded rows, as often as the caller wants.
+
+Arrow consumers need the schema before the first row. `TopicReader` therefore works in two steps. Its constructor
+resolves the offsets, and determines the types of keys and values, from a sample of records if necessary. Each call of
+`stream` then opens the source again and reads those offsets. A key or value that cannot be decoded gets a message in
+the column `error`, and its bytes are kept in `raw_key` or `raw`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Turns raw batches into Arrow columns with one row for each committed record. This module does no I/O.
 
-No Python object exists per record. The scanner notes where each key, value and header is, and Arrow copies them.
+The input is a sequence of slices, each with the stored batches of one partition. The output is a sequence of *chunks*,
+which are Arrow record batches of about `CHUNK_BYTES`. A chunk may combine several slices, and a slice may span several
+chunks.
+
+For speed, no Python object is created for a record. `Scanner` notes the position of each key, value and header in a
+`RecordIndex`, and Arrow then copies a whole column at once.
 """
 
 from __future__ import annotations
@@ -27,7 +32,8 @@ from strandline_cli.export.model import Slice
 CHUNK_BYTES: Final = 16 << 20
 """A chunk ends with the record that brings it to this size, after decompression."""
 _MAX_SLICE_BYTES_PER_CHUNK: Final = 2 * CHUNK_BYTES
-"""A chunk in the making keeps its slices in memory, even if most of their records are aborted."""
+"""Ends a chunk early. An unfinished chunk keeps its slices in memory, and aborted records do not count towards
+`CHUNK_BYTES`, so a topic with mostly aborted records would otherwise use far more memory."""
 _US_PER_MS: Final = 1000
 _MAX_TIMESTAMP_MS: Final = ((1 << 63) - 1) // _US_PER_MS
 
