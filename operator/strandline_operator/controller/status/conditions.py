@@ -70,7 +70,10 @@ def is_namespace_terminating(response: str) -> bool:
 
 
 def is_rejected_as_outsider(status: Mapping[str, Any]) -> bool:
-    """Return whether a status says that the Cluster does not accept the object's namespace, or not yet."""
+    """Return whether a status says that the Cluster does not accept the object's namespace, or not yet.
+
+    An outsider is a Topic or User that refers to a Cluster in another namespace without being allowed to.
+    """
     # A Topic or User has a condition of the type WaitingForBrokers only before its namespace is accepted.
     types = (Reason.NAMESPACE_NOT_ALLOWED, Reason.WAITING_FOR_BROKERS)
     return any(condition.get("type") in types for condition in status.get("conditions") or ())
@@ -143,6 +146,7 @@ def conditions(
 
 
 def _stall_if_overdue(problem: Problem, shown: Mapping[str, Any] | None, now_ms: int) -> Problem:
+    """Return the problem, with a stalled effect if its deadline has passed. `shown` is its current condition."""
     if now_ms >= stall_time_ms(problem, shown):
         return replace(problem, effect=problem.effect.stalled)
     return problem
@@ -168,7 +172,8 @@ def _first_with_progress(problems: Sequence[Problem], progress: Progress) -> Pro
 def _ready(problems: Sequence[Problem], findings: Sequence[Finding], ready_message: str) -> Finding:
     """Return the `Ready` condition. `ready_message` describes a ready object."""
     ready = _ready_by_worst_problem(problems, findings, ready_message)
-    # Another problem must not hide a problem that has no condition of its own.
+    # `Ready` has room for one reason. Some problems have no condition of their own and appear only in `status.problems`.
+    # A user who reads only the conditions would miss those problems, so the message names them.
     shown_reasons = {ready.reason, *(finding.reason for finding in findings)}
     hidden_reasons = [
         problem.reason
@@ -216,6 +221,7 @@ def _progress(problems: Sequence[Problem]) -> tuple[Finding, Finding]:
 
 
 def _condition(finding: Finding, before: Mapping[str, Any], generation: int, now_ms: int) -> dict[str, Any]:
+    """Return a finding as a Kubernetes condition. `lastTransitionTime` is kept from `before` unless the status changes."""
     status = "Unknown" if finding.holds is None else str(finding.holds)
     since = before.get("lastTransitionTime") if before.get("status") == status else None
     return {
@@ -229,7 +235,11 @@ def _condition(finding: Finding, before: Mapping[str, Any], generation: int, now
 
 
 def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
-    """Return whether a status change is urgent, because a condition, the generation or the phase of a flush changed."""
+    """Return whether a status change is urgent, because a condition, the generation or the phase of a flush changed.
+
+    The caller uses this to tell news from routine changes of counts and message texts. A flush is a request to upload
+    the records to the bucket, and `status.flush` shows its progress.
+    """
     if old.get("observedGeneration") != new.get("observedGeneration"):
         return True
     if _acceptance_messages(old) != _acceptance_messages(new):
@@ -240,6 +250,7 @@ def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
 
 
 def _acceptance_messages(status: Mapping[str, Any]) -> list[str]:
+    """Return the messages that list what an administrator is asked to accept, such as the partitions that were lost."""
     types = (Reason.RECOVERY_HELD, Reason.PARTITIONS_LOST)
     return [
         str(entry.get("message")) for entry in status.get("conditions") or () if entry.get("type") in types

@@ -1,7 +1,9 @@
-"""Finds what the installed CRDs lack. Pure.
+"""Finds the kinds and fields that this operator needs, but that the installed CRDs lack. The module does no I/O.
 
-Helm does not upgrade CRDs, and the API server drops the fields that its CRDs lack. A *gap* is a kind or a field that this
-version's CRDs have and the installed ones do not. Statuses leave out the missing fields.
+Helm does not upgrade CRDs, so a new operator may run with the CRDs of an older version. The API server then drops every
+field that those CRDs do not define. A *gap* is a kind or a field that the CRDs packaged with this operator have and the
+installed ones do not. `missing_fields` compares the two schemas. `CrdGaps` describes the result for the administrator,
+and removes the missing fields from a status before the status is written.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ FieldPath = tuple[str, ...]
 EACH: Final = "*"
 REMEDY: Final = "kubectl apply --server-side --force-conflicts -f crds/"
 _MAX_NAMED: Final = 20
+"""The number of gaps that a message lists by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +47,11 @@ class CrdGaps:
         )
 
     def storable_status(self, kind: str, status: dict[str, Any]) -> dict[str, Any]:
-        """Return a status without the fields that the API server would drop. It would otherwise be written forever."""
+        """Return a status without the fields that the API server would drop.
+
+        The operator writes a status whenever it differs from the stored one. With a dropped field the two would always
+        differ, and the operator would repeat the write forever.
+        """
         for path in self.fields.get(kind, ()):
             if path[0] == "status" and len(path) > 1:
                 status = _without(status, path[1:])

@@ -17,13 +17,19 @@ from strandline_operator.controller.world import World
 
 
 def platform_problems(world: World) -> list[Problem]:
-    """Return the problems of the Cluster's pods and other objects, also while a spec has not been applied yet."""
+    """Return the problems of the Cluster's pods and other Kubernetes objects, with suitable deadlines.
+
+    Another part of the operator manages those objects, and reports their problems in `world.outside`. While that list
+    has the reason `Applying`, the current spec has not been applied yet, so the other problems may be outdated. They are
+    still shown, but their deadlines are suspended.
+    """
     assert world.cluster is not None
     is_outdated = any(problem.reason is Reason.APPLYING for problem in world.outside)
     if not is_outdated:
         return list(world.outside)
     if not world.bootstrap:
-        # A new operator has observed nothing. Dropping a condition would start its deadline again.
+        # The bootstrap address is unknown, so this operator has just started and has not observed the pods yet. A deadline
+        # counts from its condition's `lastTransitionTime`, and would restart if the condition were dropped for a moment.
         reported_reasons = {problem.reason for problem in world.outside}
         kept = (
             problem for problem in _shown_problems(world.cluster) if problem.reason not in reported_reasons

@@ -1,4 +1,9 @@
-"""Turns the brokers' reports of problems, repairs and scrubs into status fields and conditions (design 4.1). Pure.
+"""Turns the brokers' reports of problems, repairs and scrubs into status fields and conditions (design 4.1).
+
+The operator polls `/v1/problems` on each broker. A response lists current problems, *incidents* (damaged data that was
+repaired or lost), and the progress of *scrubs* (background reads that verify stored data). Data is stored in two
+*tiers*: the brokers' volumes and the bucket. `parse_report` reads one response, `Health.of` combines all responses, and
+`problem_entries` and `history_fields` compute the status fields. The module does no I/O.
 
 `status.problems` has one entry for each reason, because a condition can show only one reason at a time. The conditions
 are derived from these entries:
@@ -35,8 +40,9 @@ MAX_INCIDENTS: Final = 5
 VERIFIED_STEP_MS: Final = 3_600_000
 """A time in `status.verified` advances by at least this much, so that frequent scrubs cause no frequent writes."""
 _MAX_TIME_MS: Final = 1 << 47
-"""In the year 6429, so every accepted time can be formatted."""
+"""The limit for numbers in a report. As a time it is in the year 6429, so every accepted time can be formatted."""
 _MAX_CAUSES: Final = 5
+"""The number of brokers whose causes one message quotes."""
 _KNOWN_REASONS: Final = frozenset(reason.value for reason in Reason)
 
 Entry = dict[str, str]
@@ -270,9 +276,12 @@ def entry_problems(entries: Iterable[Mapping[str, str]]) -> list[Problem]:
 def history_fields(
     health: TopicHealth, copies: Mapping[str, int], shown: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return a Topic's `verified`, `repaired` and `lost`. They extend what is `shown` now, because brokers forget.
+    """Return the fields `verified`, `repaired` and `lost` of a Topic's status, without the empty ones.
 
-    `copies` is the number of copies of the topic's partitions in each tier. A tier is verified when all of them are.
+    Brokers do not keep their history permanently, so their reports are merged into `shown`, the current status.
+
+    `copies` is the number of partition copies that the topic has in each tier. A tier gets a time in `verified` only
+    when all these copies have been scrubbed, and the time is that of the oldest scrub.
     """
     verified = dict(shown.get("verified") or {})
     for tier, wanted in copies.items():

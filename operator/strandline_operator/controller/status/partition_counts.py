@@ -1,7 +1,10 @@
-"""Counts the offline and under-replicated partitions of topics, and describes them as problems. Pure.
+"""Counts the offline and under-replicated partitions of topics, and describes them as problems. The module does no I/O.
 
-`count` examines one topic. The Cluster's status needs the sum of all topics, so a `Tally` keeps their counts between
-decisions, and a decision counts only the topics that it examines.
+`count` examines one topic, and `partition_problems` turns the counts into problems for a status. A topic's partitions
+are stored in *slices*, which are PartitionSet objects with a range of partitions each.
+
+The Cluster's status needs the sum over all topics, but one run of the controller may examine only a few topics. A
+`Tally` therefore keeps each topic's latest counts from one run to the next.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ class Counts:
     """The health of the partitions of one or more topics. The lists hold partition names, such as `orders-3`."""
 
     partitions: int = 0
+    # How many partitions are moving between brokers, or still need another number of replicas.
     reassigning: int = 0
     # How many of the under-replicated partitions have fewer replicas than their default replication factor.
     below_target: int = 0
@@ -40,7 +44,8 @@ class Counts:
     offline: list[str] = field(default_factory=list)
     # The offline partitions of users' topics whose in-sync replicas are all alive, but have lost their logs.
     replaced: list[str] = field(default_factory=list)
-    # The same losses in internal topics, by the names of their incidents.
+    # The same losses in internal topics. Each entry is the name that an administrator puts into the annotation
+    # `strandline.io/accept` to continue without the lost records.
     incidents: list[str] = field(default_factory=list)
     # The partitions whose live leader cannot open their log.
     unopened: list[str] = field(default_factory=list)
@@ -75,6 +80,7 @@ class Tally:
     # The number of topics and of partitions with each name.
     topics: dict[str, int] = field(default_factory=dict)
     partitions: dict[str, int] = field(default_factory=dict)
+    # The full counts of the topics that have a problem or a reassignment.
     affected: dict[str, list[Counts]] = field(default_factory=dict)
     bucket: BucketTotal = field(default_factory=BucketTotal)
 
@@ -156,7 +162,10 @@ def _target(state: PartitionState, expected: int) -> int:
 
 
 def _count_in_sync(state: PartitionState, live: Live) -> int:
-    """Count the members of the ISR that are live and still have the log with which they joined it."""
+    """Count the members of the ISR that are live and still have the log with which they joined it.
+
+    A broker that loses its log returns with another generation. It may still be listed in the ISR, but does not count.
+    """
     return len(
         [
             broker_id

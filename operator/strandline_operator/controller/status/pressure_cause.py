@@ -52,6 +52,11 @@ def explain_pressure(reports: Mapping[int, StorageReport], *, are_uploads_failin
 
 
 def _cause(filled_by: str, reports: Collection[StorageReport], *, are_uploads_failing: bool) -> str:
+    """Return the cause and the remedy for one broker, given what it reports as filling its volume.
+
+    Local data and open transactions are causes in themselves. In the other cases an upload may free the space, so the
+    `reports` of all brokers are searched for a reason why uploads do not keep up.
+    """
     if filled_by == FILLED_BY_LOCAL_DATA:
         return _LOCAL_DATA
     if filled_by == FILLED_BY_TRANSACTIONS:

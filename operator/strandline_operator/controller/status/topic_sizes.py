@@ -16,6 +16,7 @@ MAX_TOPICS: Final = 100_000
 """A response with more topics than this is rejected. No broker can lead that many."""
 _UNITS: Final = ("Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
+# Two values of `TierProblem.kind`, which explains them.
 LOST: Final = "Lost"
 HANGING: Final = "Hanging"
 MAX_PROBLEMS: Final = 5
@@ -121,7 +122,10 @@ def topic_columns(
 
 @dataclass(slots=True)
 class BucketTotal:
-    """The sizes of all tiered topics. The sum is recomputed only after a change."""
+    """Keeps the sizes of all topics that have data in the bucket, for the sums in the Cluster's status.
+
+    The caller updates one topic name at a time with `put`. The sum is cached until a size changes.
+    """
 
     # The known sizes of the tiered topics, by topic name.
     _known: dict[str, tuple[TopicBytes, ...]] = field(default_factory=dict)
@@ -162,6 +166,7 @@ class BucketTotal:
 
 
 def _columns(known: TopicBytes | None, shown: Mapping[str, Any], names: Iterable[str]) -> dict[str, str]:
+    """Format the sizes in `names` as status fields. If `known` is None, keep the values that the status has `shown`."""
     if known is None:
         return {name: str(shown[name]) for name in names if name in shown}
     columns = {}

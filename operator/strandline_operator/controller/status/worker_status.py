@@ -1,7 +1,9 @@
-"""Derives the status of a Mirror or a Table from the report of its worker (see `strandline_cluster.workers`). Pure.
+"""Derives the status of a Mirror or a Table from the report of its worker. The module does no I/O.
 
-The worker writes its report to one field of the status, and the operator writes all other fields. Those describe the
-present, so they never repeat a report that is stale or whose pod is down.
+A *worker* is the pod that does the work of one such object (see `strandline_cluster.workers`). It writes its report to
+one field of the object's status, and the operator writes all other fields. The last report remains when a worker crashes
+or hangs. The operator therefore copies the phase and the findings from a report only while the report is recent and the
+worker is running. Otherwise the phase is `Unknown`, or `Pending` if there has never been a report.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from strandline_cluster.workers import NOTE, STALE_AFTER_S, STALLED, WAITING, Wo
 from strandline_operator.controller.status.conditions import Problem, conditions
 
 _EFFECTS: Final = {STALLED: Effect.BLOCKED, WAITING: Effect.WAITING, NOTE: Effect.WARNING}
+"""The effect on the object's conditions for each severity that a worker can give a finding."""
 # With one of these problems, the worker does not run, however recent its report is.
 _DOWN: Final = (Reason.PODS_NOT_RUNNING, Reason.SUSPENDED, Reason.RESTORING, Reason.TEMPORARY_CLUSTER)
 

@@ -1,4 +1,7 @@
-"""Completes the spec of a Topic that adopts or undeletes an existing topic. Pure.
+"""Completes the spec of a Topic object that takes charge of an existing Kafka topic. The module does no I/O.
+
+A Topic *adopts* a topic that already exists under its name, for example after an earlier Topic was deleted with
+`deletionPolicy: Retain`. The same rules apply when a Topic undeletes a topic.
 
 A manifest that omits `cleanup.policy` or `retention.ms` must not hand existing records to the defaults, which would delete
 them. So the values that the topic has are copied into the fields that the Topic omits, once. They are written to the spec
@@ -29,10 +32,11 @@ _MIN_ISR: Final = "min.insync.replicas"
 
 
 def current_replicas(sets: TopicSets) -> int:
-    """Return the replication factor of a topic; the higher one while it changes.
+    """Return the replication factor of a topic. While the factor is being changed, return the higher value.
 
-    Partitions that a reassignment gave another number of replicas do not count. The factor that they override applies
-    only if there are no others, because a scale-down may have lowered the factor while the topic was deleted.
+    A reassignment can give single partitions another number of replicas. Such a partition records the topic's factor in
+    `overrides_factor`. That record may be outdated, because a scale-down may have lowered the factor while the topic was
+    deleted. It is therefore used only if the topic has no regular partition.
     """
     states = [state for slice_ in sets.slices for state, _ in slice_.groups]
     regular = [len(target_of(state)) for state in states if not state.overrides_factor]

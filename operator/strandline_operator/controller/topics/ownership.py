@@ -1,4 +1,8 @@
-"""Passes a topic from one Topic object to another without touching its records (design 4). Pure.
+"""Passes a Kafka topic from one Topic object to another without touching its records (design 4).
+
+A Topic object is either *declared*, which means that a manifest defines it, or it was created for a Kafka client's
+request and has a label that says so. Several objects can name the same topic, but only one of them owns it. This module
+does no I/O, and returns the writes for three cases:
 
 - *Takeover.* A declared Topic precedes one that a Kafka client created (`Topic.precedence`). It adopts the topic, and the
   client's object is removed.
@@ -28,10 +32,14 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 HEIR_WAIT_MS: Final = 30_000
+"""How long a deleted Topic that a GitOps tool tracks waits for an heir before its topic is deleted."""
 
 
 def remove_taken_over(world: World, topic: Topic, owner: Topic) -> Iterator[Action]:
-    """Remove the Topic of a Kafka client, once the declared Topic `owner` has adopted its topic."""
+    """Remove the Topic of a Kafka client, once the declared Topic `owner` has adopted its topic.
+
+    The removal takes two calls. The first yields the removal of the finalizer, and a later one yields the deletion.
+    """
     is_taken_over = topic.is_from_client and owner.is_declared and not owner.is_foreign
     has_adopted = TOPIC_FINALIZER in owner.meta.finalizers and not owner.deleting
     if not (is_taken_over and has_adopted) or world.live_sets(topic.topic_name) is None:
@@ -109,9 +117,11 @@ def waiting_for_heir(topic: Topic, deadline_ms: int) -> Problem:
 
 
 def pending_rename(topic: Topic, owner: Topic) -> Problem | None:
-    """Return a conflict that leaves `topic` ready, if it may be the new name of `owner` and changes nothing.
+    """Return a mere warning if `topic` looks like the new name of `owner`, or None if the two really conflict.
 
-    With `PruneLast=true`, Argo CD deletes the old Topic only once the new one is healthy.
+    A second Topic for the same topic is normally not ready. With `PruneLast=true`, however, Argo CD deletes the old
+    Topic only once the new one is healthy, so a rename would never finish. The new Topic therefore stays ready if Argo
+    CD tracks both objects, the old one is ready, and the new one changes no setting.
     """
     is_tracked_pair = is_tracked_by_argo_cd(topic.meta) and is_tracked_by_argo_cd(owner.meta)
     if not is_tracked_pair or find_heir(owner, [topic]) is None:
@@ -133,7 +143,7 @@ def _is_ready(topic: Topic) -> bool:
 def _changes_nothing(topic: Topic, owner: Topic) -> bool:
     """Return whether `owner` has every value that `topic` declares. An adoption keeps the others."""
     return (
-        topic.partitions in (1, owner.partitions)
+        topic.partitions in (1, owner.partitions)  # 1 is the schema's default for an omitted field.
         and (not topic.declares_replicas or topic.replicas == owner.replicas)
         and topic.config.items() <= owner.config.items()
         and topic.shared_with == owner.shared_with

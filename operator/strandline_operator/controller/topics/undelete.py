@@ -1,4 +1,8 @@
-"""Interprets the annotation `strandline.io/undelete`, which requests a deleted topic. Pure.
+"""Interprets the annotation `strandline.io/undelete`, with which a Topic asks for a deleted topic back.
+
+A deleted topic is hidden from clients, but keeps its records until its grace period ends. This module does no I/O. It
+finds the requested topic and explains why a request cannot be fulfilled, and `lifecycle` performs the undelete. In this
+module, `served` is the topic that clients currently see under the requested name.
 
 "true" means the last deleted topic of that name, and a topic id means that topic. The annotation usually stays in the
 manifest afterwards.
@@ -80,6 +84,7 @@ def _takes_over_new_topic(world: World, topic: Topic, served: TopicSets) -> bool
 
 
 def _has_created(topic: Topic, sets: TopicSets) -> bool:
+    """Return whether this Topic object created the topic. The id of a new topic is derived from its creator's UID."""
     return sets.topic_id == derive_topic_id(topic.uid, topic.topic_name)
 
 
@@ -109,9 +114,13 @@ def awaits_replacement(world: World, topic: Topic, served: TopicSets) -> bool:
 
 
 def mark_replacement(world: World, topic: Topic, served: TopicSets) -> Iterator[Action]:
-    """Record which topic a request of "true" is to replace.
+    """Yield the write of `ANNOTATION_REPLACES`, if the Topic needs that annotation.
 
-    A takeover records that before any request, because only the client's Topic shows that its topic is a new one.
+    A request of "true" means the last deleted topic. Once `served` has been deleted to free the name, `served` itself
+    would be that topic. The annotation records its id first, so that `undelete_target` skips it.
+
+    A Topic that takes over a client's new topic gets the annotation even without a request. Only the client's Topic
+    shows that the topic is new, and the takeover removes that object.
     """
     if _is_marked(topic, served) or not _deleted_for(world, topic):
         return

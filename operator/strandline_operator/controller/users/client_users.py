@@ -1,8 +1,12 @@
-"""Reports the users of Kafka clients that were lost with the credentials Secret (design section 11.9). Pure.
+"""Detects and reports the loss of the users that Kafka clients have created (design 11.9). The module does no I/O.
 
-Those users are stored nowhere else, and never return by themselves, because their deletion may be a revocation. An
-annotation of the ClusterState lists them, so that a later operator notices the loss too. The Cluster reports `AccessLost`
-until the users exist again, or until an administrator accepts the loss.
+A SCRAM user that was created through Kafka's admin API has no User object, and exists only in the cluster's credentials
+Secret. If that Secret is deleted, the operator does not recreate the user, because the deletion may be a deliberate
+revocation.
+
+To notice a loss even after a restart, the operator lists these users in an annotation of the ClusterState, and compares
+the list with the Secret. The Cluster reports `AccessLost` until the users exist again, or until an administrator accepts
+the loss.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from strandline_cluster.user_credentials import (
 from strandline_operator.controller.status.conditions import Problem
 
 MAX_NAMES: Final = 50
-"""Further users are only counted, because every broker watches the ClusterState."""
+"""The number of users that a list names. Every broker watches the ClusterState, so the annotation must stay small."""
 _NAMES_IN_MESSAGE: Final = 10
 
 
@@ -95,14 +99,14 @@ def next_client_users(state: ClusterState, cluster: Cluster, secret_data: Mappin
     recorded = ClientUsers.parse(state.client_users)
     entries = entries_of(secret_data)
     secret = _digest(secret_data.get(SALT_SECRET, ""))
-    logins = {entry.name for entry in entries.values()}
+    existing_names = {entry.name for entry in entries.values()}
     client_names = {entry.name for key, entry in entries.items() if key.startswith(CLIENT_KEY_PREFIX)}
     seen = UserList.of(secret, client_names)
     lost = UserList() if is_accepted(cluster, recorded.lost.incident) else recorded.lost
     # Within one Secret, a user disappears only because a client has removed it.
-    is_replaced = recorded.seen.secret != secret
-    missing = set(recorded.seen.names) - logins
-    if is_replaced and (missing or recorded.seen.unnamed):
+    is_secret_replaced = recorded.seen.secret != secret
+    missing = set(recorded.seen.names) - existing_names
+    if is_secret_replaced and (missing or recorded.seen.unnamed):
         old_and_new = UserList.of(
             recorded.seen.secret, missing.union(lost.names), recorded.seen.unnamed + lost.unnamed
         )
@@ -111,7 +115,7 @@ def next_client_users(state: ClusterState, cluster: Cluster, secret_data: Mappin
     # A named user is back when it has a credential again. The unnamed ones are back only if their Secret is restored.
     lost = replace(
         lost,
-        names=tuple(name for name in lost.names if name not in logins),
+        names=tuple(name for name in lost.names if name not in existing_names),
         unnamed=0 if lost.secret == secret else lost.unnamed,
     )
     return ClientUsers(seen, lost if lost.count else UserList())

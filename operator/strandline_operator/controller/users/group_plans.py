@@ -1,9 +1,14 @@
-"""Decides which User's declaration configures each group, and when a stored declaration may end. Pure.
+"""Decides which User configures each group, and when a stored group config may be removed. The module does no I/O.
+
+A User *declares* the configs of groups in `spec.groups`. The operator computes a `Plan` for each User, and stores the
+result in that User's AccessRules object, which brokers read. Plans and stored rules are indexed by a *key* that
+identifies the User.
 
 A group belongs to the User whose AccessRules already hold it, or else to the oldest User that declares it. Another User
 that declares the group gets a `Plan.group_problem`, and keeps its credential, its ACLs and its other groups.
 
-A group without configs drops failed records. A declaration therefore stays stored until its successor is stored.
+Moving a group from one User to another takes two writes. Between them, a group without configs would have no dead-letter
+topic and would drop failed records. The old declaration therefore stays stored until the new one is stored.
 """
 
 from __future__ import annotations
@@ -90,7 +95,11 @@ class _Assignment:
 
 
 def assign_groups(plans: dict[str, Plan], stored: Stored, tenants: Collection[str]) -> None:
-    """Remove each group from the plans of the Users that cannot have it. `tenants` holds the tenants' namespaces."""
+    """Remove each group from the plans of the Users that cannot have it. `tenants` holds the tenants' namespaces.
+
+    This changes `plans` in place. Users first keep the groups that are stored for them, and then the remaining groups go
+    to the oldest Users. A User that is denied a group gets the reason as its `Plan.group_problem`.
+    """
     assignment = _Assignment(tenants)
     # The Users whose spec is applied. The others are invalid, unreadable or deleted.
     applied = {key: plan.user for key, plan in plans.items() if plan.user and plan.problem is None}
@@ -184,19 +193,23 @@ def next_groups(
     if not removed:
         return plan.groups
     # The groups that some User is to have, and that its AccessRules do not hold yet.
-    awaited: set[str] = set()
+    groups_not_yet_stored: set[str] = set()
     for other_key, other_plan in plans.items():
         present = stored[other_key].enforced.groups if other_key in stored else ()
-        awaited |= {group.name for group in other_plan.groups} - {group.name for group in present}
-    return (*plan.groups, *(group for group in removed if group.name in awaited))
+        groups_not_yet_stored |= {group.name for group in other_plan.groups} - {
+            group.name for group in present
+        }
+    return (*plan.groups, *(group for group in removed if group.name in groups_not_yet_stored))
 
 
 def remaining_restored_groups(
     restored: AccessRules, applied: Collection[str], stored: Mapping[str, StoredRules], declared: Declared
 ) -> tuple[GroupDeclaration, ...]:
-    """Return the restored declarations that no User has replaced, and that their owner may still have.
+    """Return the declarations from restored AccessRules that must stay in effect.
 
-    `applied` holds the keys of Users that are in effect.
+    After a restore, group configs can exist before their Users have been applied again. Such a declaration stays until
+    its User is in effect, another User's stored rules configure the group, or its namespace may no longer have the
+    group. `applied` holds the keys of the Users that are in effect.
     """
     if key_of(restored.owner) in applied:
         return ()

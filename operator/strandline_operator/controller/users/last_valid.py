@@ -1,8 +1,12 @@
-"""A copy of the ACLs and the quota that stay in effect while a User is invalid. Pure.
+"""Keeps a copy of a User's last valid ACLs and quota, in case they are lost while its spec is invalid.
 
-An invalid spec cannot replace deleted AccessRules, and the operator cannot revoke a certificate or a token. Such a client
-would lose its Deny rules and its quota. The operator therefore keeps this copy in memory and in the User's status, and
-writes its *restrictions* back. Allow rules never return, because their deletion may be a revocation (design section 11.9).
+Brokers read a User's ACLs and quota from its AccessRules object. If that object is deleted while the spec is invalid,
+the operator cannot rebuild it. A client with a certificate or a token could still log in, because the operator cannot
+revoke those, and would then be free of its Deny rules and its quota.
+
+The operator therefore keeps a copy in memory and in the User's status, and writes back the *restrictions*: the Deny
+rules and the quota. Allow rules are never written back, because the deletion may have been meant to revoke them (design
+11.9). The module does no I/O.
 """
 
 from __future__ import annotations
@@ -52,9 +56,10 @@ class LastValid(NamedTuple):
         return self._replace(rules=rules)
 
     def restrictions(self) -> LastValid:
-        """Return the part that grants nothing, and that restricts no other user.
+        """Return the part that is safe to write back, because it grants nothing and restricts no other user.
 
-        An Allow rule becomes a placeholder, so that `allowEveryoneIfNoAclFound` does not open its resources.
+        With `allowEveryoneIfNoAclFound`, a resource without any rule is open to all clients. Every rule other than this
+        user's Deny rules is therefore replaced by a placeholder, which grants nothing but keeps the resource closed.
         """
         principal = f"User:{self.username}"
         rules = []
