@@ -1,4 +1,14 @@
-"""Retention: deletes segments that are too old, exceed the size limit or lie below the log start.
+"""Retention: deletes the segments of a log that are too old, exceed the size limit or lie below the log start.
+
+A *tiered* log also uploads its sealed segments to an object store, the *bucket*. A local segment of such a log is
+*released* when it ends at or below `log.tier.deletable_end`, which means that its records are in the bucket or below the
+log start. Deleting the local copy of an uploaded segment is called *offloading*.
+
+Every deletion takes the same steps:
+
+1. Count the oldest segments that should go, by the settings (`obsolete_segments`) or by the need for space (`plan_room`).
+2. Move the log start past them, and wait until a thread has synced the new start (`_remove_first`).
+3. Take the segments out of the log, and have threads rename and remove their files (`_remove_below_start`).
 
 Segments are deleted oldest first and without gaps, and never at or above the high watermark. The active segment is deleted
 only if all its records are obsolete, and a new one is rolled first. A segment whose age is unknown does not expire until
@@ -12,7 +22,7 @@ sealing at the latest. As in Kafka, they do delay total retention and the retent
 
 **Schedule.** Every log is checked each `log.retention.check.interval.ms` (five minutes, as in Kafka). A busy broker writes
 gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been
-*released* for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_delete_released`
+released for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_delete_released`
 detects both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments
 regardless of the retention settings. `log.sealing` chooses the active segments that should be uploaded early.
 
@@ -51,14 +61,18 @@ logger = logging.getLogger(__name__)
 
 
 def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 0) -> int:
-    """Start deleting the segments that time, size or the log start make obsolete; return their size.
+    """Start deleting the segments that time, size or the log start make obsolete, and return their size in bytes.
 
-    Records count as `delay_ms` younger. Does nothing during a cleaning; the cleaner calls it afterwards. Raises
+    `delay_ms` postpones deletion by age: every record is treated as if it were that much younger. If the active segment
+    is obsolete too, the log is rolled first. Nothing is deleted while the log is offline or in the middle of another
+    change. If that change is a compaction, the cleaner calls this function afterwards. Raises
     KafkaError(KAFKA_STORAGE_ERROR).
     """
     if _is_busy(log):
         return 0
     if log.tier is None and log.config.delete and log.config.retention_ms >= 0:
+        # A batch header can show an older time than its records have. Deleting the only copy by that time would lose
+        # records too early, so have the records read for the segments that look expired.
         readable = takewhile(_has_readable_time, log.segments)
         read_hidden_times(log, readable, now_ms - delay_ms - log.config.retention_ms, now_ms)
     count = _checked_segments(log, obsolete_segments(log, now_ms - delay_ms, high_watermark))
@@ -124,7 +138,13 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
 
 
 def _checked_segments(log: Log, count: int) -> int:
-    """Limit `count` to the segments whose objects the leader has checked once more, and request the check of the others."""
+    """Return how many of the oldest `count` segments may be deleted now, and request a check for the others.
+
+    After a local deletion, the object in the bucket is the only copy. The leader therefore checks the objects once more
+    beforehand, and `tier.guard.checked_through` is the offset that its check has reached. If the deletion would go
+    further, this function sets `tier.wanted_check` and returns a smaller count, so that a later call can delete the
+    rest. An untiered log needs no check.
+    """
     tier = log.tier
     if tier is None or count == 0:
         return count
@@ -178,11 +198,11 @@ def _has_expired(log: Log, index: int, cutoff_ms: int) -> bool:
         return False
     # No record is lost with the local copy of a tiered segment, or with a segment that has only empty batches.
     if log.tier is not None or segment.newest_timestamp == NO_TIMESTAMP:
-        return _ages_from(log, index) < cutoff_ms
+        return _age_start_ms(log, index) < cutoff_ms
     return is_older(segment, cutoff_ms)
 
 
-def _ages_from(log: Log, index: int) -> int:
+def _age_start_ms(log: Log, index: int) -> int:
     """Return the time (ms) that a segment's age counts from."""
     timestamp = _local_copy_time_ms(log.segments[index])
     if log.tier is None or index + 1 == len(log.segments):
@@ -192,9 +212,12 @@ def _ages_from(log: Log, index: int) -> int:
 
 
 def _without_splitting_removals(log: Log, count: int) -> int:
-    """Adjust `count` so that the segments that may lack tombstones are offloaded together or not at all.
+    """Return `count`, raised or lowered so that the deletion does not end among segments that may lack tombstones.
 
-    Otherwise a consumer could read a value in the bucket and then miss its tombstone in the local log.
+    Compaction may have removed tombstones from the local segments below `removed_below`. Suppose that only the first of
+    them were offloaded. A consumer could then read a key's value from the bucket, continue in the local log, and never
+    see the tombstone that deleted the key. These segments are therefore offloaded together if all are released, and
+    otherwise they all stay.
     """
     tier, removed_below = log.tier, log.compaction.offsets.removed_below
     if tier is None or not tier.log_start < log.segments[count].base_offset < removed_below:
@@ -238,6 +261,7 @@ def _remove_below_start(log: Log) -> None:
 
 
 def _delete(log: Log, retire: Callable[[], list[str]]) -> None:
+    """Rename the files of a deleted segment with `retire`, and then have them removed in the background. Blocks."""
     # Freeing a large file takes long, and the log's later steps should not wait for it.
     retired_paths = retire()
     removals = {path: log.disk.gradual_removal(path) for path in retired_paths}
@@ -258,7 +282,9 @@ def _remove_all(removals: dict[str, Callable[[], None]]) -> None:
 
 
 CHECK_INTERVAL_S: Final = 1.0
+"""The shortest time between two passes of `LocalRetention` over all logs."""
 PAUSE_FACTOR: Final = 3.0
+"""The pause after a deletion, as a multiple of its duration. The pause leaves the disk to the producers' syncs."""
 MAX_PAUSE_S: Final = 0.1
 """Limits the pause on a slow disk, where deletions could otherwise fall behind the producers."""
 RETRY_MS: Final = 10_000
@@ -338,6 +364,7 @@ class LocalRetention:
         except KafkaError as error:
             logger.error("local retention failed for %s: %s", log.directory, error)
             assert log.tier is not None, "local retention applies only to tiered logs"
+            # Mark the released segments as considered, or `may_delete_released` would retry the failure every second.
             log.tier.swept_through = log.tier.deletable_end
             log.tier.sweep_at_ms = self._clock.now_ms() + RETRY_MS
             return 0
@@ -346,7 +373,11 @@ class LocalRetention:
 
 
 async def _wait_for_deletion(log: Log, oldest: Segment, size: int) -> int:
-    """Wait for a deletion of `size` bytes that begins with `oldest`, and return `size`. Raises KafkaError if it fails."""
+    """Wait for a deletion of `size` bytes to take effect. Return `size`, or 0 if the log has gone offline.
+
+    `oldest` was the log's first segment before the deletion began. If it still is, and no compaction has postponed the
+    removal, the new log start could not be written, and KafkaError is raised.
+    """
     if size:
         await log.changes.wait()
         if log.failed:
@@ -357,7 +388,12 @@ async def _wait_for_deletion(log: Log, oldest: Segment, size: int) -> int:
 
 
 def may_delete_released(log: Log, now_ms: int) -> bool:
-    """Return whether a tiered log may have become eligible for deletions since the last `delete_released`."""
+    """Return whether `delete_released` may find new work in this log. The test is cheap enough to run every second.
+
+    `delete_released` leaves two notes: `tier.swept_through` is the offset up to which it has considered the segments,
+    and `tier.sweep_at_ms` is when the oldest released segment expires. There is new work only if more has been released
+    since, or if that time has come.
+    """
     tier = log.tier
     if tier is None or log.failed or log.is_moving_start:
         return False
@@ -384,7 +420,7 @@ def _next_expiry_ms(log: Log, released_end: int) -> int:
         return LONG_MAX
     if log.segments[1].base_offset > released_end:
         return LONG_MAX
-    return _ages_from(log, 0) + retention_ms + 1
+    return _age_start_ms(log, 0) + retention_ms + 1
 
 
 class _OldestSegment(NamedTuple):

@@ -1,6 +1,13 @@
-"""Iterates over the batches of a segment file, reading only the headers or also verifying the checksums.
+"""Iterates over the record batches in a segment file.
 
-The file is read in chunks, so small batches share a system call. A header scan skips the bodies of large batches.
+A segment file is a sequence of batches with nothing between them. Each batch header has the length of its batch, so the
+only way to find the next batch is to read the header of the current one. A *position* is a byte offset in the file, as
+opposed to the offset of a record.
+
+- `iter_headers` trusts the records and reads only headers. It skips the bodies of large batches, so it suits lookups.
+- `iter_verified` reads every byte and verifies the checksums, for callers that cannot trust the file.
+
+Both read the file in chunks, so that many small batches share one system call.
 """
 
 from __future__ import annotations
@@ -14,8 +21,11 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import ReadableFile
 
 _HEADER_CHUNK = 16 << 10
+"""Bytes per read of a header scan. It is small because the bodies that a chunk includes are read in vain."""
 _VERIFY_CHUNK = 1 << 20
+"""Bytes per read of a verifying scan. A larger batch is read in one piece."""
 _MIN_LENGTH = HEADER_SIZE - LOG_OVERHEAD
+"""The length field of a batch without records. The field does not count the first `LOG_OVERHEAD` bytes."""
 
 
 class CorruptBatch(Exception):  # noqa: N818 # named after Kafka's CorruptRecordException
@@ -82,6 +92,7 @@ def iter_verified(file: ReadableFile, position: int, end: int) -> Iterator[tuple
         check_header(header, file.path, position, end)
         size = LOG_OVERHEAD + header.length
         if start + size > len(chunk):
+            # The checksum needs the whole batch in one buffer, so read again from the start of the batch.
             wanted = max(size, min(_VERIFY_CHUNK, end - position))
             chunk = _refill(file, position, wanted)
             chunk_start = position

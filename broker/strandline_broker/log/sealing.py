@@ -1,7 +1,9 @@
 """Decides which segments of tiered logs should be sealed before they are full (design section 7.2).
 
-Only a sealed segment is uploaded, and only an uploaded segment may leave the volume. An active segment would otherwise stay
-until it reaches `segment.bytes` or the upload deadline, and twenty of them can fill a volume first.
+A *tiered* log uploads its segments to an object store, the *bucket*, and then deletes them from the broker's volume.
+Only a *sealed* segment, one that takes no more appends, can be uploaded. An active segment is normally sealed when it
+reaches `segment.bytes` or the deadline for its upload, but twenty active segments can fill a volume before either
+happens. Sealing some of them early lets their bytes move from right to left in this picture of a log:
 
     |-- released --|-- backlog --|-- active --|
       in the bucket   sealed, and    not sealed
@@ -31,10 +33,10 @@ MIN_ACTIVE_SHARE: Final = 0.02
 
 
 class LocalBytes(NamedTuple):
-    """The size of a tiered log on the volume, by what must happen before it can be deleted.
+    """The size of a tiered log on the volume, divided by what must happen before the bytes can be deleted.
 
-    Segments that no upload would free are not counted: those of a compacted log, those that wait while uploads are switched
-    off, and those from a hold on.
+    Segments that no upload would free are not counted. These are the segments of a compacted log, those that wait while
+    uploads are switched off, and those that a *hold* keeps on the volume (from `log.tier.held_from` on).
     """
 
     log: Log
@@ -66,12 +68,16 @@ def measure_log(log: Log) -> LocalBytes:
 
 
 def _bytes_from_segment_of(log: Log, offset: int) -> int:
+    """Return the total size of the segment that contains `offset` and of all later segments."""
     first = log.segment_of(max(offset, log.segments[0].base_offset))
     return sum(segment.size for segment in log.segments[first:])
 
 
 def plan_seals(sizes: Sequence[LocalBytes], room_bytes: int, volume_bytes: int) -> dict[Log, int]:
-    """Choose the seals that keep a volume from filling up, as an offset in each segment that its leader should seal.
+    """Choose the segments to seal so that a volume does not fill up.
+
+    The result maps a log to an offset, and asks the log's leader to seal the segment that contains this offset. It is empty
+    while the bytes that are not uploaded yet stay within the share that active segments may take.
 
     `room_bytes` can be written before producers are throttled. The largest active segments are chosen first, so the objects
     are as large as the volume allows. For example, with 8 GiB of usable space the active segments may take 2 GiB. Twenty
@@ -83,7 +89,9 @@ def plan_seals(sizes: Sequence[LocalBytes], room_bytes: int, volume_bytes: int) 
     seals: dict[Log, int] = {}
     if active_bytes + sum(size.backlog for size in sizes) <= allowed_bytes:
         return seals
-    # A segment that a follower has sealed may end within its leader's active segment. Otherwise this request has no effect.
+    # A follower can have sealed a segment whose records are still in the leader's active segment. That backlog is not
+    # uploaded until the leader seals too, so request a seal at the last offset of the backlog. If the leader has already
+    # sealed that offset, the request has no effect.
     for size in sizes:
         if size.backlog >= MIN_SEAL_BYTES:
             seals[size.log] = size.log.active.base_offset - 1
@@ -111,8 +119,10 @@ def exceeds_local_retention(log: Log, now_ms: int) -> bool:
 def seal_with_leader(log: Log, now_ms: int) -> None:
     """On a follower, seal the active segment if the next record begins a segment of the leader. Raises KafkaError.
 
-    The leader's upload then releases the follower's whole segment. The leader marks the append time of each segment's first
-    record, and a Fetch response has records of only one segment, so the marks show where its segments begin.
+    If both replicas end their segments at the same offset, one upload by the leader lets the follower delete a whole
+    segment too. The follower learns the leader's boundaries from `log.append_times`. The leader stores a *mark*, an
+    offset with its append time, for the first record of each segment, and a Fetch response has records of only one
+    segment. A mark at the follower's log end therefore shows where a segment of the leader begins.
     """
     if (
         log.append_times.has_mark(log.end_offset)

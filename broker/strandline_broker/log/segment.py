@@ -1,14 +1,22 @@
-"""A log segment: a file of batches, its two sparse indexes, and caches of file positions.
+"""A log segment: a file of record batches, its two sparse indexes, and caches of file positions.
 
-A segment is named after its base offset. Only the last segment of a log grows, and sealing a segment completes its indexes.
-High watermarks, leader epochs and durability are handled by the layers above.
+A partition's log is a list of segments, each named after its *base offset*, the lowest offset that it may contain. Only
+the last one, the *active* segment, grows. When the log *rolls*, it starts a new segment and *seals* the old one, which
+completes its indexes. `Log` owns the segments, and high watermarks, leader epochs and durability are handled there or
+above.
 
-An offset lookup first tries two small bounded maps: `marks` (where appends ended) and `hints` (where readers stopped).
-Tailing and sequential readers therefore find their next batch without reading an index or the file. Other readers get the
-nearest preceding batch from the offset index and scan the headers from there. `indexes.py` describes the indexes.
+Readers ask for an *offset*, the number of a record, but the file is read by *position*, a number of bytes.
+`Segment.position_of` translates between them, and tries the cheapest source first:
 
-Appends and reads use the disk directly. Every other change to a file is a step of the log's `FileChanges`.
-Inside `with cold_reads:`, any method that reads may raise `ColdRead`, and can then be called again.
+1. `marks` has the positions at which recent appends ended. It serves readers that follow the end of the log.
+2. `hints` has the positions at which recent reads stopped. It serves readers that work through older records.
+3. The offset index (`indexes.py`) gives a nearby earlier batch, and the batch headers are scanned from there.
+
+Segments are used on the event loop, which must not wait for the disk. Appends and reads use the file directly, because
+the kernel's page cache normally serves them. Every other change to a file is queued as a *step* of the log's
+`FileChanges`, and a thread runs the steps in order. Inside `with cold_reads:`, a method that would have to read uncached
+bytes raises `ColdRead` instead, and the caller repeats the call when a thread has loaded them. A *tick* is about a
+second on the counter of `log.cold_reads`, which saves appends and reads from reading a clock.
 """
 
 from __future__ import annotations
@@ -48,12 +56,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 MAX_RELATIVE_OFFSET = (1 << 31) - 1
+"""The largest distance of an offset from the base offset. The indexes store that distance in 32 bits."""
 MAX_POSITION = (1 << 31) - 1
+"""The largest file position that the offset index can store."""
 _unpack_timestamp = struct.Struct(">q").unpack_from
 _NEVER = -2
 """The append tick of a segment without appends. It is never the current tick or the one before."""
 _MAX_MARKS = 256
+"""The size limit of `Segment.marks`."""
 _MAX_HINTS = 128
+"""The size limit of `Segment.hints`. The oldest entry is dropped first."""
 MAX_SHARED_READ_BYTES = 4096
 """The largest read that `Segment.share_read` may keep."""
 MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
@@ -62,6 +74,7 @@ _ALLOCATE_FROM_BYTES = 1 << 20
 """A segment preallocates disk blocks once it reaches this size."""
 _MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
 _MAX_UNTRIMMED_BYTES = 1 << 20
+"""The most preallocated but unused bytes that `Segment.release` leaves allocated."""
 _STAGGER_FROM_BYTES = 1 << 20
 """With a smaller `segment.bytes`, the first segment does not roll early (see `Segment._size_limit`)."""
 _GOLDEN_RATIO = (1 + 5**0.5) / 2
@@ -74,9 +87,10 @@ Batch = tuple["Buffer", int, int, int, int]
 
 
 def _stagger(directory: str) -> float:
-    """Return how early the first segment of a log rolls, from 0 to 1.
+    """Return a fraction from 0 to 1 that determines how early the first segment of a log rolls.
 
-    Multiples of the golden ratio spread any number of consecutive partitions evenly, whereas hashes form clusters.
+    Partitions that are created together and written evenly would otherwise all roll at the same moment. Multiples of the
+    golden ratio spread any number of consecutive partitions evenly, whereas hashes form clusters.
     """
     name = directory.rpartition("/")[2]
     topic, partition = parse_log_directory(name) or (name, 0)
@@ -84,7 +98,11 @@ def _stagger(directory: str) -> float:
 
 
 class HiddenTime:
-    """The newest record time that a segment's batch headers do not show (`log.record_times`)."""
+    """The newest record timestamp in a segment that the batch headers do not show.
+
+    A batch header should have the largest timestamp of its records, but a stored header may understate it. Retention
+    would then delete records too early, so `log.record_times` reads the records in a thread and stores its result here.
+    """
 
     __slots__ = ("is_queued", "known_bytes", "newest_ms")
 
@@ -92,6 +110,7 @@ class HiddenTime:
 
     def __init__(self) -> None:
         self.known_bytes = 0
+        """How many bytes from the start of the segment have been examined."""
         self.newest_ms = NO_TIMESTAMP
         """The hidden time of the segment's first `known_bytes`, or -1 if they hide none."""
         self.is_queued = False
@@ -105,11 +124,14 @@ class HiddenTime:
 
 
 class Segment:
-    """One segment of a log. `next_offset` is exact for the active segment and an upper bound for sealed ones.
+    """One segment of a log.
 
-    A sealed segment loads `max_timestamp` and `max_timestamp_offset` from its time index on first use.
+    `next_offset` is exact for the active segment and an upper bound for sealed ones. A sealed segment loads
+    `max_timestamp` and `max_timestamp_offset` from its time index on first use.
 
-    An append that stays within `safe_size`, `max_next_offset` and `roll_timestamp` can skip `should_roll`.
+    `should_roll` is too slow to call for every batch, so the segment publishes three precomputed limits: `safe_size`,
+    `max_next_offset` and `roll_timestamp`. An append that stays within all three cannot need a roll, and may skip the
+    call.
     """
 
     __slots__ = (
@@ -203,9 +225,11 @@ class Segment:
         self.next_offset = base_offset
         self.max_next_offset = base_offset + MAX_RELATIVE_OFFSET + 1
         self.safe_size = 0
+        """The size up to which the segment needs no roll. 0 makes every append call `should_roll`."""
         self._unchecked_entries = 0
         self.bytes_since_index = 0
         self.first_timestamp: int | None = None
+        """The timestamp from which a roll by age is measured, or None until `load_first_timestamp` has read it."""
         self._max_timestamp: int | None = None
         self._max_timestamp_offset = NO_TIMESTAMP
         self.hidden_time = HiddenTime()
@@ -220,11 +244,15 @@ class Segment:
         jitter = min(config.segment_jitter_ms, config.roll_ms)
         self._jitter_ms = zlib.crc32(self.path.encode()) % jitter if jitter > 0 else 0
         self.roll_timestamp = NO_TIMESTAMP - 1
+        """A batch with a later timestamp may need a roll. The initial value is below every timestamp, even a missing
+        one.
+        """
 
     def __repr__(self) -> str:
         return f"<Segment {self.path} size={self.size} next_offset={self.next_offset}>"
 
     def _sibling(self, kind: str) -> str:
+        """Return the path of this segment's file with the extension `kind`, such as `INDEX_SUFFIX`."""
         return f"{self.directory}/{file_name(self.base_offset, kind)}{self._suffix}"
 
     # -- files and indexes -----------------------------------------------------------------------------------
@@ -906,9 +934,10 @@ class Segment:
         self.shared_read = None
 
     def cut(self, start: int, limit: int) -> int:
-        """Return the highest indexed batch boundary in `(start, limit]`, or `start` if there is none.
+        """Return a position at which a read that begins at `start` can end without splitting a batch.
 
-        The boundary is cached, because the reader will continue there.
+        The result is the highest batch boundary in `(start, limit]` that the offset index has, or `start` if there is
+        none. It is added to `hints`, because the reader's next fetch will begin there.
         """
         indexed_offset, position = self.offset_index.entry_at_most(limit)
         if position <= start:

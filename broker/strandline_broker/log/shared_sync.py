@@ -1,7 +1,13 @@
-"""Syncs many logs at once, with two syncs of the file system instead of several syncs for each log.
+"""Makes many logs durable at once, with two syncs of the whole file system.
 
-Each small file is first written under a temporary name. The first sync of the file system makes those files and all records
-durable. The files are then renamed, and the second sync makes the renames durable.
+To sync one log, the broker syncs its records, each changed *small file* (a checkpoint such as the leader epochs), and
+its directory. Each sync waits for the disk, which adds up when thousands of logs are due together. `sync_together` takes
+one `SyncWork` for each log, which lists what that log needs, and shares the waits:
+
+1. Write every small file under a temporary name.
+2. Sync the file system, which makes those files and all records durable.
+3. Rename the small files. Their contents are durable already, so a crash leaves either the old file or the new one.
+4. Sync the file system again, which makes the renames durable.
 """
 
 from __future__ import annotations
@@ -30,7 +36,11 @@ Such a sync also waits for unrelated writes, so it is used only at startup, at s
 
 
 def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
-    """Perform all `works` like `SyncWork.run`, but with far fewer waits for the disk. Blocks."""
+    """Perform all `works` like `SyncWork.run`, but with far fewer waits for the disk. Blocks.
+
+    A disk error is stored in the `error` of the affected work, and the other works continue. If the file system cannot
+    be synced, each log is synced separately.
+    """
 
     def write(path: str, data: bytes) -> None:
         write_file(disk, path + TEMPORARY_SUFFIX, data)
@@ -39,6 +49,7 @@ def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
         disk.rename(path + TEMPORARY_SUFFIX, path)
 
     for work in works:
+        # The sync must cover the file changes that the log had queued before it, so run those first.
         work.log.changes.run(work.after_step)
         work.error = work.log.changes.error
         if work.error is None:
@@ -47,6 +58,7 @@ def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
     if error is None:
         for work in works:
             # `sync_all` does not tell which file failed, and before Linux 5.8 it reports no write errors at all.
+            # Each log therefore syncs its own records too, in order to learn of an error.
             if work.error is None:
                 work.error = attempt(work.sync_records)
             if work.error is None:

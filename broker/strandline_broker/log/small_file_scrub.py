@@ -1,4 +1,12 @@
-"""Compares the small files and the producer snapshots of an open log with its state in memory, and writes them again.
+"""Finds and repairs damage in the small files and the producer snapshots of an open log.
+
+The *small files* are the checkpoints next to a log's segments (`small_files.py`). The broker depends on them when it
+opens the log, so damage could stay unnoticed until a restart, when the correct values are gone. The *scrub*, the
+broker's periodic verification of stored data, therefore calls `check_small_files` while the log still has those values
+in memory.
+
+A thread reads each file while the log stays in use. If the log wrote to its files during the read, a difference would
+prove nothing, so the result is discarded.
 
 A file is repaired if it is damaged, missing, or valid but old. A file that an earlier version did not write, or wrote
 without a checksum, is written too, but is not reported as damaged.
@@ -37,7 +45,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _ATTEMPTS: Final = 5
-"""How often a file is read while the log keeps changing its files. The next scrub checks it otherwise."""
+"""The most reads of one file in a scrub. If the log disturbs all of them, the file is left to the next scrub."""
 
 
 class _Expected(NamedTuple):
@@ -48,6 +56,7 @@ class _Expected(NamedTuple):
     is_needed: bool
     """Whether the file must be written if its value is unknown."""
     rewrite: Callable[[], object]
+    """Schedules a write of the file from the log's state in memory."""
 
 
 async def check_small_files(log: Log, topic_id: UUID, executor: Executor) -> None:
@@ -67,6 +76,8 @@ async def _check_file(log: Log, file: SmallFile[Any], topic_id: UUID, executor: 
             executor, file.read, log.disk, log.directory
         )
         expected = _expected(log, topic_id)[file]
+        # The reading is reliable only if no file change was pending or added during the read, and the value stayed the
+        # same.
         is_unchanged = log.changes.added == finished_steps and expected.value == before.value
         if is_unchanged and not log.failed:
             _repair(log, file, reading, expected)
@@ -74,6 +85,10 @@ async def _check_file(log: Log, file: SmallFile[Any], topic_id: UUID, executor: 
 
 
 def _repair(log: Log, file: SmallFile[Any], reading: Reading[Any], expected: _Expected) -> None:
+    """Write a file again if it is damaged, was never written or has no checksum.
+
+    Only damage is reported to the log's watcher. A hint is never reported, because an ordinary crash can damage it.
+    """
     differs = expected.value is not None and reading.value != expected.value
     is_damaged = differs or reading.state in (FileState.DAMAGED, FileState.CORRECTED)
     is_unwritten = expected.value is None and expected.is_needed
@@ -117,10 +132,13 @@ def _expected(log: Log, topic_id: UUID) -> dict[SmallFile[Any], _Expected]:
 
 
 async def _check_snapshots(log: Log, executor: Executor) -> None:
+    """Replace the producer snapshots that fail their checksum, unless the log has changed during the check."""
     offsets = list(log.snapshots)
     await log.wait_for_changes()  # a snapshot is not written atomically
     sync_round = log.sync_round
     damaged = await asyncio.get_running_loop().run_in_executor(executor, _damaged_snapshots, log, offsets)
+    # A new `sync_round` means that the log was truncated or reopened, so the files that were read may be outdated. With
+    # staged batches, the producer state in memory is ahead of the written log.
     if log.failed or log.staged or log.sync_round != sync_round:
         return
     for offset in damaged:

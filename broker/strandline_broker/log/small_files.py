@@ -1,4 +1,9 @@
-"""The table of the small files in a partition's directory: how each is coded, and what applies without it.
+"""Describes the small files in a partition's directory, so that all of them can be read and checked in the same way.
+
+Next to its segments, a log keeps a few *small files* with one value each, such as its topic id, its leader epochs or its
+start offset. Each `SmallFile` below has the name of such a file, the functions that encode and decode its value, and a
+description of what the broker does if the file is lost. For example, `LOCAL_START.read(disk, directory)` returns a
+`Reading` with the log start offset and the state in which the file was found.
 
 A log reads these files when it opens (`evidence.py`), and the scrub writes them again from memory (`small_file_scrub.py`).
 The fault tests damage every file in `SMALL_FILES`. docs/formats.md describes the contents.
@@ -49,7 +54,11 @@ class Reading(Generic[T]):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SmallFile(Generic[T]):
-    """One row of the table. The two rules are worded for the broker's log."""
+    """One kind of small file, whose content is a value of type `T`.
+
+    `if_damaged` and `if_missing` are only text for the message of `describe_loss`. The code that opens a log implements
+    the fallbacks that they describe.
+    """
 
     name: str
     encode: Callable[[T], bytes]
@@ -59,7 +68,9 @@ class SmallFile(Generic[T]):
     if_missing: str
     """Applies only if other evidence shows that the file has existed, because a new log has few of these files."""
     is_hint: bool = False
-    """A hint is binary and is never synced, so a crash can damage it. It never keeps a log from opening."""
+    """Whether the log can do without the file. A hint is binary and is never synced, so a crash can damage it. Even an
+    I/O error in a hint only counts as damage, and never keeps the log from opening.
+    """
 
     def read(self, disk: Disk, directory: str) -> Reading[T]:
         """Read and decode the file. Blocks. Raises DiskError."""
@@ -74,6 +85,8 @@ class SmallFile(Generic[T]):
             return Reading(FileState.DAMAGED, error=str(error))
         if self.is_hint or is_intact(data):
             return Reading(FileState.INTACT, value)
+        # The file was decoded although its bytes match no checksum. Either the decoder has corrected a flipped bit, or
+        # the file has no checksum at all.
         return Reading(FileState.CORRECTED if has_checksum(data) else FileState.UNCHECKED, value)
 
     def write(self, disk: Disk, directory: str, value: T) -> None:

@@ -1,7 +1,12 @@
 """Keeps track of the producer snapshot files of an open log, and writes and removes them.
 
-A snapshot holds the producer state below one offset, so that recovery replays only the later batches. `producers.py`
-describes the format. The log decides when to take a snapshot. Every write and removal is a step of the log's `FileChanges`.
+To reject duplicates and follow transactions, a log remembers the latest batches of each producer. Rebuilding that
+*producer state* from all batches would make a restart slow. A *snapshot* is a file with the state below one offset, so
+that recovery replays only the later batches. `producers.py` describes the format.
+
+The log decides when to take a snapshot. `SnapshotFiles` updates its list of offsets at once, and queues the disk calls
+as *steps* of the log's `FileChanges`, which a thread runs in order. After each successful write, the oldest snapshots
+beyond `SNAPSHOTS_KEPT` are removed.
 """
 
 from __future__ import annotations
@@ -49,10 +54,13 @@ class SnapshotFiles:
         return not self.offsets or self.offsets[-1] < offset
 
     def write(self, offset: int, data: bytes, check_transactions: Callable[[], None]) -> ClosedFile | None:
-        """Add a step that writes a snapshot. Return the file to sync afterwards, or None if an inline write failed.
+        """Queue the write of a snapshot, and return the file, which the caller must sync afterwards.
 
-        `check_transactions` raises DiskError if a transaction index could not be written. The snapshot is then not written
-        either, because recovery replays only the batches after it and would miss the unwritten aborts.
+        A failed write is logged and the snapshot is dropped. During recovery and shutdown the write runs at once, and
+        the result is None if it has failed.
+
+        `check_transactions` raises DiskError if a transaction index could not be written. The snapshot is then not
+        written either, because recovery replays only the batches after it and would miss the unwritten aborts.
         """
         path = snapshot_path(self._directory, offset)
 
@@ -64,6 +72,7 @@ class SnapshotFiles:
             logger.warning("%s: cannot write the producer snapshot at %d: %s", self._directory, offset, error)
 
         def remove_oldest() -> None:
+            # Later snapshots are not counted, because their writes are still queued and may fail.
             while not self._is_log_offline() and self._count_through(offset) > SNAPSHOTS_KEPT:
                 oldest_path = snapshot_path(self._directory, self.offsets.pop(0))
                 self._changes.add(partial(self._disk.remove, oldest_path), failed=warn, background=True)

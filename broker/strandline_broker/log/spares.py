@@ -1,8 +1,15 @@
-"""Empty files that a thread creates in advance, so that a roll on the event loop needs no new file (design section 6.5).
+"""Keeps a pool of empty files, so that a log can start a new segment without waiting for the disk.
 
-All logs share one small pool, and a spare is not open, so the cost does not depend on the number of partitions. A roll
-appends to the spare at once and has a thread rename it. No record in a spare is acknowledged before that, so recovery never
-reads a spare and deletes those that it finds. Earlier versions ignore them.
+A log *rolls* to a new segment on the event loop, where creating a file could delay every client. A thread therefore
+creates empty files, the *spares*, in advance (design section 6.5). A roll takes these steps:
+
+1. The log calls `Spares.take`, which also has a thread refill the pool. If the pool is empty, the roll is postponed.
+2. The log appends to the spare at once.
+3. A thread renames the spare to the name of the segment. Only then can its records be acknowledged.
+
+A file that still has a spare's name after a crash thus has no acknowledged record, and recovery deletes it unread.
+Earlier versions ignore such files. All logs share one pool, and a spare is not kept open, so the cost does not depend on
+the number of partitions.
 """
 
 from __future__ import annotations
@@ -21,6 +28,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SPARE_FILES: Final = 32
+"""The size of the pool, and so the number of logs that can roll before a refill is needed."""
 
 
 class Spares:
@@ -31,10 +39,13 @@ class Spares:
         self._root = root
         self._size = size
         self._ready: deque[str] = deque()
+        """The paths of the spares that exist and have not been taken."""
         self._created = 0
+        """The number in the name of the newest spare. It only rises, so no name is used twice."""
         self._waiting: dict[Callable[[], None], None] = {}
+        """The `retry` callbacks of the logs that found the pool empty. The dictionary serves as an ordered set."""
         self.request_fill: Callable[[], object] = lambda: None
-        """Schedules `fill` on a thread, and `wake` on the event loop afterwards."""
+        """Schedules `fill` on a thread, and `wake` on the event loop afterwards. The pool's owner sets this callback."""
         self.misses = 0
         """Metric: how often a log was due to roll while there was no spare."""
 

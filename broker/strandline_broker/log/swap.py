@@ -1,7 +1,13 @@
-"""Replaces sealed segments of an open log, for the cleaner and for a repair.
+"""Replaces sealed segments of an open log with rewritten ones, so that a crash leaves either the old or the new.
 
-The work is a generator that runs on the event loop and yields its blocking parts to a worker thread.
-Each replacement goes through these steps:
+The cleaner (log compaction) and the repair of damaged segments both write a *replacement* for one or more *source*
+segments. Exchanging them is a *swap*. A segment has several files, so no single rename can do that. Instead, the suffix
+of the replacement's files tells recovery how far the swap had come: `.cleaned` may be incomplete, and `.swap` is
+complete.
+
+The work is a generator that `drive` runs on the event loop. The generator yields each blocking part as a function, and
+receives its result from a worker thread. In this table of the steps, `changes` is the log's ordered queue of file
+changes:
 
     | runs on | step | recovery after a crash |
     |---------|------|------------------------|
@@ -47,10 +53,15 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Work = Callable[[], Any]
+"""A blocking part of a swap, which `drive` runs in a thread."""
 
 
 async def drive(steps: Generator[Work, Any, T], executor: Executor) -> T:
-    """Run the steps, with their log changes on the event loop and their blocking work in the executor."""
+    """Run the generator `steps` to its end, and return its return value.
+
+    Each function that it yields is called in `executor`. The function's result becomes the value of the `yield`, and an
+    exception is raised at the `yield`. The generator's own code runs on the event loop, so it may change the log.
+    """
     try:
         work = next(steps)
         while True:
@@ -80,9 +91,11 @@ class SegmentSwap:
         self.aborted = True
 
     def abort_for_change(self) -> None:
-        """Abort before existing records change, and ensure that crash recovery cannot complete a pending swap.
+        """Abort because the caller is about to change existing records, for example by a truncation.
 
-        The caller syncs the directory as part of its change. Raises DiskError.
+        The replacements were made from the old records. If their `.swap` files stayed, recovery after a crash would
+        complete the swap and bring those records back, so the files are removed too. The caller syncs the directory as
+        part of its change. Raises DiskError.
         """
         self.abort()
         if self._pending:
@@ -172,11 +185,14 @@ class SegmentSwap:
     def _swap(
         self, old: list[Segment], new: list[Segment], admit: Callable[[], None]
     ) -> Generator[Work, Any, None]:
-        """Put synced replacements in place of `old`, all or none: one for all old segments, or one for each.
+        """Put the synced replacements `new` in place of the segments `old`, all or none.
 
-        `admit` is called just before, and may raise CleaningAborted.
+        `new` has either a single segment that replaces all of `old`, or one segment for each of `old`. `admit` is the
+        caller's last chance to cancel: it is called just before the log starts to use the replacements, and may raise
+        CleaningAborted. A disk error takes the log offline.
         """
         log = self.log
+        # A single replacement of several segments takes the creation time of the newest one.
         for replacement, source in zip(new, old[-len(new) :], strict=True):
             replacement.created_ms = source.created_ms
             replacement.load_transactions()

@@ -1,9 +1,12 @@
-"""Tracks the unsettled and the aborted transactions of one log.
+"""Tracks the transactions of one log, so that `read_committed` consumers receive only committed records.
+
+Such a consumer needs two facts. `Transactions` keeps the undecided transactions in memory, which determine how far the
+consumer may read. `TransactionIndex` stores the aborted transactions of a segment, whose records the consumer must skip.
 
 A transaction begins with its first batch and ends with its *marker*, a control batch that commits or aborts it. The
 transaction is *settled* when its marker is below the high watermark:
 
-    begin ──▶ open ──marker appended──▶ ended ──marker committed──▶ settled
+    begin ──▶ open ──marker appended──▶ ended ──marker replicated─▶ settled
                ▲                          │
                └─── the append failed ────┘
 
@@ -58,6 +61,7 @@ class AbortedTransaction(NamedTuple):
 
 _ENTRY = struct.Struct(">hqqqq")
 _BLOCK_ENTRIES = 512
+"""The number of entries that a search reads at once, and that are buffered before a write."""
 
 
 def encode_aborted(transactions: Iterable[AbortedTransaction]) -> bytes:
@@ -85,7 +89,11 @@ class DamagedIndex(DiskError):  # noqa: N818 # named for the condition
 
 
 class TransactionIndex(IndexFile[AbortedTransaction]):
-    """The aborted transactions whose markers lie in one segment."""
+    """The aborted transactions whose markers lie in one segment, in the order of the markers.
+
+    The first `_stored` entries are in the file, and the newer ones are buffered in `_tail`. Entries are numbered across
+    both parts, and `_read` hides the boundary.
+    """
 
     __slots__ = ("_has_changed",)
 
@@ -183,9 +191,10 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
         )
 
     def overlapping(self, start: int, end: int) -> tuple[list[AbortedTransaction], bool]:
-        """Return the transactions that overlap `[start, end)`, and whether the search can skip later segments.
+        """Return the aborted transactions that overlap the offsets `[start, end)`, and whether that list is complete.
 
-        Raises DiskError.
+        A transaction is indexed in the segment of its marker, which may be far after its records. If the second value is
+        False, the caller must therefore search the next segments too. Raises DiskError.
         """
         transactions: list[AbortedTransaction] = []
         number, count = self._first_from(start), len(self)
@@ -193,6 +202,7 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
             for entry in self._read(number, number + _BLOCK_ENTRIES):
                 if entry.first_offset < end:
                     transactions.append(entry)
+                # Every transaction that began below `end` had ended by this marker, so no later entry can overlap.
                 if entry.last_stable_offset >= end:
                     return transactions, True
             number += _BLOCK_ENTRIES
@@ -237,7 +247,11 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
 
 
 class Transactions:
-    """The unsettled transactions of one log. Changes can be rolled back with `undo` until `keep` is called."""
+    """The unsettled transactions of one log.
+
+    The log calls `begin` and `end` before it writes the batches, and that write can fail. The log therefore follows up
+    with `keep` after a successful write, or with `undo` to roll back all calls since the last `keep`.
+    """
 
     __slots__ = ("_changes", "_ended", "_open", "_unsettled", "aborted")
 
@@ -245,7 +259,7 @@ class Transactions:
         self._open: OrderedDict[int, int] = OrderedDict()
         """First offset -> producer id of the transactions without a marker, oldest first."""
         self._ended: OrderedDict[int, int] = OrderedDict()
-        """Marker offset -> first offset of the transactions whose marker is not yet committed, in marker order."""
+        """Marker offset -> first offset of the transactions whose marker is not yet replicated, in marker order."""
         self._unsettled: OrderedDict[int, None] = OrderedDict()
         """First offsets of the open and the ended transactions, oldest first."""
         self._changes: list[tuple[int, int, int]] = []
@@ -279,6 +293,7 @@ class Transactions:
         self._ended[marker_offset] = first_offset
         self._changes.append((producer_id, first_offset, marker_offset))
         if not committed:
+            # Once this marker is settled, consumers can read up to the oldest open transaction, or else past the marker.
             last_stable_offset = next(iter(self._open), marker_offset + 1)
             self.aborted.append(
                 AbortedTransaction(producer_id, first_offset, marker_offset, last_stable_offset)
@@ -318,4 +333,5 @@ class Transactions:
                 if self.aborted and self.aborted[-1].last_offset == marker_offset:
                     self.aborted.pop()
         if reopened:
+            # A reopened transaction was added at the end, but the oldest one must come first.
             self._open = OrderedDict(sorted(self._open.items()))

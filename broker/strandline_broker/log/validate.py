@@ -1,11 +1,16 @@
-"""The leader's validation and conversion of client batches. This module does no I/O.
+"""Validates a batch from a producer before the leader appends it, and recompresses it if the topic requires that.
 
 The leader reads every record, because one malformed record stops a partition's consumers. It also computes the batch's
-largest timestamp, which retention and lookups use and which some clients omit.
+largest timestamp, which retention and lookups use and which some clients omit. This module does no I/O.
 
-A small batch may decompress to a large size. `validate_client_batch` therefore reads only small batches, and raises
-`DeepValidationRequiredError` for the others. The caller then runs `validate_records` in a thread and retries. A batch
-beyond `LogConfig.max_decompressed_bytes` is rejected, so no produced batch is stored unread.
+Reading a small batch *inline*, on the event loop, is cheaper than using a thread. But a large batch would delay all
+other clients, and a few compressed bytes may expand to a large batch. Validation therefore has up to three steps:
+
+1. `validate_client_batch` checks the header. If the records are within the inline limits, it checks them too and is done.
+2. Otherwise it raises `DeepValidationRequiredError`, and the caller runs `validate_records` in a thread.
+3. The caller passes the result to `validate_client_batch` again, with `checked` set so that the records are not read twice.
+
+A batch beyond `LogConfig.max_decompressed_bytes` is rejected, so no produced batch is stored unread.
 
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """
@@ -70,9 +75,11 @@ _MAX_UNREAD_ERRORS = 8
 """An error that is found in the header lists the batch's records only if there are at most this many."""
 
 _MAX_INLINE_CONVERSION_BYTES = 128 << 10
+"""The most decompressed bytes that the event loop converts to another codec. Compressing is slow, so the limit is low."""
 _MAX_INLINE_GZIP_BYTES = 256 << 10
-"""Compressing, and decompressing gzip, take several times as long as the other work on a batch."""
+"""The most bytes that the event loop decompresses from gzip, which takes several times as long as the other work."""
 _MAX_SIZE_FIELD_BYTES = 5
+"""The longest encoding of the varint that precedes each record with its size."""
 
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 """The fields of `BatchHeader` as a plain tuple, which is cheaper to create for every batch."""
@@ -136,6 +143,7 @@ def validate_client_batch(
         raise KafkaError(
             ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {attributes & COMPRESSION_MASK}"
         )
+    # If the topic's configuration has changed since a thread validated the records, they are validated again.
     if checked is not config:
         if count > INLINE_RECORDS:
             raise DeepValidationRequiredError(config)
@@ -203,6 +211,7 @@ def _reject_record_count(count: int, config: LogConfig) -> None:
 
 
 def _check_flags(attributes: int, producer_id: int, verification: Verification | None) -> None:
+    """Raise KafkaError unless a batch with the control or transactional flag is a valid transactional batch."""
     if attributes & CONTROL_FLAG:
         raise invalid_record("clients may not write control records")
     if verification is None:
@@ -237,7 +246,9 @@ def _check_and_correct(
 ) -> memoryview | None:
     """Validate the records. Return the corrected or converted batch, or None if it is unchanged.
 
-    Raises KafkaError. Raises TooLargeError beyond the limits of the thread or, without `pause`, those of the event loop.
+    `pause` shows where the call runs. On the event loop it is None, the low inline limits apply, and TooLargeError means
+    that a thread must do the work. In a thread it is a function that lets other threads run, the topic's limits apply,
+    and TooLargeError means that the batch must be rejected. Raises KafkaError for invalid records.
     """
     _, _, _, _, _, attributes, last_delta, base_timestamp, max_timestamp, _, _, _, count = header
     codec = attributes & COMPRESSION_MASK
@@ -262,10 +273,12 @@ def _check_and_correct(
     if codec and scanner.max_record_bytes > config.max_decompressed_message_bytes:
         raise _record_too_large(config)
     newest_timestamp = scanner.max_timestamp
+    # Unless the topic restricts its records, only a timestamp too far in the future can be invalid.
     may_be_invalid = (
         config.restricts_records or newest_timestamp - now_ms > config.message_timestamp_after_max_ms
     )
     if may_be_invalid and _has_invalid_record(scanner, config, now_ms):
+        # The first scan kept only totals. A second scan finds the individual records for the error.
         raise _record_errors(
             Scanner(records, start, len(records), count, base_timestamp), config, now_ms, pause
         )

@@ -1,8 +1,17 @@
 """Verifies the segments of an open log: their batches, and their indexes against those batches (design section 6.7).
 
-The event loop captures what the log knows about a segment, a thread reads the file, and the event loop applies the
-result unless the segment has changed meanwhile. A wrong index is rebuilt at once. Damaged batches are recorded in
-`Segment.damage` and reported to `Log.watcher`, because their repair needs another copy.
+A disk can damage data long after it was written. Finding that damage means reading whole files while the log stays in
+use, so `check_segment` works in three steps:
+
+1. The event loop captures the segment's size and indexes in a `SegmentCheck`.
+2. A thread reads the file in slices, verifies each batch, and works out what the indexes should contain.
+3. The event loop applies the result, unless the segment was truncated, repaired or removed meanwhile.
+
+A wrong index is rebuilt at once. Damaged batches are recorded in `Segment.damage` and reported to `Log.watcher`, because
+their repair needs another copy.
+
+A transaction can begin in one segment and end in a later one with its *marker*, the batch that commits or aborts it.
+Segments are therefore checked in order, and `SeenTransactions` carries the open transactions from one to the next.
 """
 
 from __future__ import annotations
@@ -36,7 +45,7 @@ MAX_RANGES: Final = 64
 _MAX_MARKERS: Final = 100_000
 """Limits the size of `SeenTransactions.markers`."""
 _NO_ENTRY: Final = (-1, -1)
-"""Follows the last entry of an index. It matches no batch."""
+"""Stands for the next entry of an index whose entries have all been matched. It matches no batch."""
 
 
 @dataclass(slots=True)
@@ -79,7 +88,8 @@ async def verify_range(
         aborted = await log.when_cached(partial(log.aborted_transactions, start_offset, end_offset))
         markers = [entry.last_offset for entry in aborted]
     except KafkaError:
-        markers = [log.end_offset]  # an index cannot be decoded
+        # A transaction index cannot be decoded, so the markers may be anywhere up to the end of the log.
+        markers = [log.end_offset]
     first_index = log.segment_of(start_offset)
     seen = SeenTransactions(is_complete=first_index == 0)
     last_needed = max([end_offset - 1, *markers])
@@ -110,6 +120,7 @@ async def check_segment(
     """
     if log.failed or segment not in log.segments:
         return False
+    # A truncation or reopening raises `sync_round`, and a repair raises `patch_count`. Either one outdates the check.
     version = (log.sync_round, segment.patch_count)
 
     def is_unchanged() -> bool:
@@ -166,6 +177,7 @@ def _apply_check(log: Log, segment: Segment, check: SegmentCheck, seen: SeenTran
 def _repair_indexes(log: Log, segment: Segment, check: SegmentCheck, *, may_rebuild_aborted: bool) -> bool:
     """Rebuild the indexes that are wrong, and return whether all are correct now."""
     if not check.has_valid_indexes:
+        # The entries that the check collected are complete only if nothing was appended during the check.
         if segment.size == check.size:
             is_sealed = segment is not log.active
             times = [*check.time_entries, check.largest] if is_sealed else check.time_entries
@@ -261,7 +273,7 @@ class SegmentCheck:
                 self.size, self.size, self._next_offset, self._end_offset, "the file ends early"
             )
             self._note_damage(missing)
-        # An entry that matched no batch blocks all later ones.
+        # Entries are matched in order, so an entry that matched no batch is still waiting at the end of the segment.
         self.has_valid_indexes &= self._offset_entry is _NO_ENTRY and self._time_entry is _NO_ENTRY
         if self._is_sealed:
             self.has_valid_indexes &= self._indexed_timestamp == self.largest[0]
@@ -306,6 +318,7 @@ class SegmentCheck:
 
 
 def _is_commit(batch: bytes) -> bool:
+    """Return whether a control batch is a commit marker. A batch without a readable marker is not."""
     try:
         record = next(iter_records(batch), None)
         marker = read_end_txn_marker(record) if record is not None else None

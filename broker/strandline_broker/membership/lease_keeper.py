@@ -1,8 +1,17 @@
 """Maintains a broker's own Lease: acquires it at startup, renews it periodically and releases it at shutdown.
 
+Each broker has a Kubernetes Lease object in the cluster store. If the broker stops renewing it, the controller considers
+the broker dead and elects other leaders. An *incarnation* is the unique id of one run of a broker process, and the Lease
+names the current incarnation as its holder.
+
 The Lease announces that the broker is alive and describes it, but grants no authority. Safety comes from epochs and
 generations, so a broker keeps serving when renewals fail because the store is unavailable (invariant 3). The broker must
-exit only if it finds another *incarnation* in the Lease, which means that a successor started with the same broker id.
+exit only if it finds another incarnation in the Lease, which means that a successor started with the same broker id.
+
+Every change to a stored Lease is a conditional patch, which the store rejects unless its *tests* hold. A renewal by the
+event loop tests the holder and the *stamp*, an annotation that `LeaseGuard` supplies so that an older copy of the Lease
+can be recognised. If a test fails, the keeper reads the Lease to find out whether it has a successor or must write the
+Lease again.
 
 `LeaseKeeper` runs on the broker's event loop and decides the content of the Lease. If that loop is too busy to renew in
 time, `LeaseThread` renews the stored Lease unchanged, so that a busy broker is not declared dead.
@@ -37,6 +46,7 @@ from strandline_cluster.store import (
 logger = logging.getLogger(__name__)
 
 _MAX_ATTEMPTS: Final = 16
+"""How often `LeaseKeeper._converge` reads and writes a Lease that others keep changing, before it raises Unavailable."""
 # The thread takes over when a renewal is late by this fraction of the renewal interval.
 _LATE_FRACTION: Final = 0.5
 # How often the thread checks the event loop per renewal interval.
@@ -66,7 +76,11 @@ def _parse(current: Object) -> BrokerLease | None:
 
 
 def _stamp_test(stored: Object) -> Test:
-    """Return the test that fails if the Lease was restored from a backup since, or if the write arrives late."""
+    """Return a patch condition that holds only while the Lease has the same stamp as `stored`.
+
+    The condition fails if the Lease was restored from a backup since, or if the patch arrives after a newer write. If
+    `stored` has no annotations, the condition is that the Lease still has none.
+    """
     annotations = stored["metadata"].get("annotations")
     if not annotations:
         return pointer("metadata", "annotations"), annotations
@@ -74,7 +88,11 @@ def _stamp_test(stored: Object) -> Test:
 
 
 class LeaseGuard(Protocol):
-    """Compares the Lease with the volume, and supplies the fields that show which is older (design section 11.4)."""
+    """Hooks around each write of the Lease, which detect that the store or the broker's volume has gone back in time.
+
+    Either one can be restored from a backup. The guard adds fields to the Lease that show which of the two is older, and
+    compares them with the volume before the keeper overwrites a Lease (design section 11.4).
+    """
 
     def is_restored(self, stored: BrokerLease, own: BrokerLease) -> bool:
         """Return whether a Lease with another holder comes from a backup, and not from a successor."""
@@ -143,8 +161,9 @@ class LeaseKeeper:
     async def acquire(self) -> BrokerLease:
         """Create the Lease or take it over from its previous holder, and return it.
 
-        The previous incarnation's `retired` is preserved, even if this one started with an empty volume. Retries with
-        backoff while the store is unavailable. Raises Invalid.
+        The previous incarnation's `retired` is preserved, even if this one started with an empty volume, because a broker
+        that has retired in order to leave the cluster must not take a role again. Retries with backoff
+        while the store is unavailable. Raises Invalid.
         """
         await self._retry_while_unavailable(lambda: self._converge(take_over=True))
         return self._lease
@@ -193,7 +212,7 @@ class LeaseKeeper:
                     LEASE,
                     self._lease.name,
                     uid=self._lease.uid,
-                    tests=self._held_test(),
+                    tests=self._holder_tests(),
                     operations=operations,
                 )
             except (Conflict, NotFound) as error:
@@ -207,7 +226,7 @@ class LeaseKeeper:
         """
         lease = self._lease
         await store.patch_if(
-            LEASE, lease.name, uid=lease.uid, tests=self._held_test(), operations=[self._renewal()]
+            LEASE, lease.name, uid=lease.uid, tests=self._holder_tests(), operations=[self._renewal()]
         )
 
     # -- writing --
@@ -230,7 +249,8 @@ class LeaseKeeper:
                 return
 
     async def _renew(self) -> None:
-        self._complete()
+        """Write the renewal time and the annotations once. The caller holds `_lock`. Raises Unavailable and LeaseLost."""
+        self._add_guard_fields()
         # Write all annotations every time, so that a renewal also completes an interrupted `update`.
         operations: list[Operation] = [
             {"op": "add", "path": pointer("metadata", "annotations", key), "value": value}
@@ -242,13 +262,14 @@ class LeaseKeeper:
                 LEASE,
                 self._lease.name,
                 uid=self._lease.uid,
-                tests=[*self._held_test(), *self._stamp_tests],
+                tests=[*self._holder_tests(), *self._stamp_tests],
                 operations=operations,
             )
         except (Conflict, NotFound):
+            # The Lease is not as this keeper left it. Read it, and write it again unless a successor holds it.
             await self._converge(take_over=False)
         else:
-            self._adopt(stored)
+            self._record_write(stored)
 
     async def _converge(self, *, take_over: bool) -> None:
         """Create or overwrite the stored Lease so that it matches this broker's.
@@ -270,12 +291,12 @@ class LeaseKeeper:
     async def _try_create(self) -> bool:
         """Create the Lease. Return False if another process has created it first."""
         self._start_holding(transitions=0)
-        self._complete()
+        self._add_guard_fields()
         try:
             created = await self._store.create(LEASE, dataclasses.replace(self._lease, uid="").to_object())
         except AlreadyExists:
             return False
-        self._adopt(created)
+        self._record_write(created)
         return True
 
     async def _try_overwrite(self, current: Object, *, take_over: bool) -> bool:
@@ -290,7 +311,7 @@ class LeaseKeeper:
 
         if self._guard is not None and stored is not None:
             self._guard.before_overwrite(stored)
-        self._complete()
+        self._add_guard_fields()
         if take_over:
             self._lease = dataclasses.replace(self._lease, retired=stored.retired if stored else 0)
         if holder != self._lease.incarnation:
@@ -299,13 +320,13 @@ class LeaseKeeper:
             written = await self._overwrite(current, holder)
         except (Conflict, NotFound):
             return False
-        self._adopt(written)
+        self._record_write(written)
         return True
 
     def _is_restored(self, stored: BrokerLease | None) -> bool:
         return self._guard is not None and stored is not None and self._guard.is_restored(stored, self._lease)
 
-    def _complete(self) -> None:
+    def _add_guard_fields(self) -> None:
         """Add the guard's fields to the Lease, before each write."""
         if self._guard is not None:
             self._lease = self._guard.complete(self._lease)
@@ -333,7 +354,7 @@ class LeaseKeeper:
             self._lease, acquire_time=now, renew_time=now, transitions=transitions
         )
 
-    def _adopt(self, stored: Object) -> None:
+    def _record_write(self, stored: Object) -> None:
         """Record a successful write. `stored` is the store's response."""
         metadata = stored["metadata"]
         self._lease = dataclasses.replace(
@@ -347,7 +368,7 @@ class LeaseKeeper:
         if self._guard is not None:
             self._guard.after_write(self._lease)
 
-    def _held_test(self) -> list[Test]:
+    def _holder_tests(self) -> list[Test]:
         return [("/spec/holderIdentity", self._lease.incarnation)]
 
     def _report_lost(self, current: Object) -> None:

@@ -1,4 +1,8 @@
-"""Rules for brokers that are leaving, drained or cordoned: which may get replicas, and which may take a role. Pure.
+"""Decides whether a broker that is being taken out of service may still receive replicas, lead or follow.
+
+A broker is *leaving* when the Cluster was scaled down below its id. A *drained* broker stays but may have no replicas,
+and a *cordoned* broker keeps its replicas but gets no new ones. A leaving broker is *retired* once it has promised to
+neither lead nor follow. The functions here only read the cluster's objects, and do no I/O.
 
 A broker leaves in steps that alternate between the controller and the broker (design section 4, "Scaling"). Each step is
 stored before the next begins, so either process can resume after a crash:
@@ -48,6 +52,7 @@ def retirement_round(
     if entry is None:
         return 0
     for part in partition_sets:
+        # `may_list` is a cheap test that saves decoding the partitions of a set that cannot mention the broker.
         if not may_list(part, broker_id):
             continue
         if any(has_replica_on(partition, broker_id) for partition in part.partitions):
@@ -75,10 +80,11 @@ def placement_obstacle(
     *,
     holds: bool = False,
 ) -> str:
-    """Return why a broker must not appear in an assignment, as the predicate of a sentence, or "" if it may.
+    """Return why a broker must not be assigned a replica of a partition, or "" if it may.
 
-    `lease` is the broker's Lease. `holds` means that it already has a replica of the partition, which a cordoned broker may
-    keep.
+    The text continues a sentence that begins with the broker, as in "broker 3 is drained (...)". `lease` is the broker's
+    Lease, if it has one. Set `holds` if the broker already has a replica of the partition, because a cordoned broker may
+    keep that replica.
     """
     if state is not None and broker_id in state.leaving:
         return "is leaving the Cluster (spec.replicas)"

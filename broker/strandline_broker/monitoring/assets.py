@@ -1,7 +1,8 @@
-"""Serves the files in `web/`, the front end that the broker's HTTP port and `strandline console` share.
+"""Serves the static files of the web front end, which are in the directory `web/` next to this module.
 
-The files contain no data, so they need no authentication. The front end requests `/v1/session` to learn which server it
-is talking to.
+Two servers offer the same front end by calling `add_routes`: the broker's HTTP port and `strandline console`. In the
+browser, the front end requests `/v1/session` to learn which of the two it is talking to. The files contain no data about
+the cluster, so they need no authentication.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 ROOT: Final = Path(__file__).with_name("web")
+# Sent with every file. The page displays names that clients choose, so it may load only this server's own files.
 HEADERS: Final = {
     # Trusted Types without a policy make the browser reject every attempt to parse a string as HTML.
     "Content-Security-Policy": (
@@ -26,6 +28,7 @@ HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
+# The content type for each file extension. Files with other extensions are not served.
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
 

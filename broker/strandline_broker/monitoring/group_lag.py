@@ -1,15 +1,20 @@
-"""Computes consumer lag by group and topic.
-
-The coordinator has its groups' committed offsets. It takes each partition's high watermark from the local replica, which
-receives it with every fetch. Without a local replica it queries the leader, using one connection and one ListOffsets
-request per thousand partitions. Lag is computed on demand, at most every `CACHE_TTL_S`, and adds no work to produce, fetch
-or commit requests.
+"""Computes consumer lag by group and topic, for the groups that this broker coordinates.
 
 Lag is the number of records that a consumer has yet to receive, summed over the partitions for which the group has
-committed an offset. Leaders count the records that follow each committed offset (`replica.record_count`), and any offsets
-after the end of a count are assumed to be records. So a small lag is exact, and a large one is an upper limit. Counts that
-found no record are kept, so that a group at a transaction marker costs nothing later, and a long aborted transaction is
-skipped over several rounds.
+committed an offset. Subtracting the committed offset from the high watermark would overstate it, because transaction
+markers, aborted records and compacted records also use up offsets. Each call of `GroupLags.compute` is one *round* of
+these steps:
+
+1. Find each partition's high watermark. A local replica receives it with every fetch. Without a local replica, query
+   the leader, with one connection and one ListOffsets request per thousand partitions.
+2. Have the leaders count the records that follow the committed offsets (`replica.record_count`). A round counts for at
+   most `MAX_COUNTS` offsets, and the others keep their earlier counts.
+3. Add up the counts. A count may stop before the high watermark, and the remaining offsets are assumed to be records.
+   A small lag is therefore exact, and a large one is an upper limit.
+
+If a count finds no record, the next one continues where it stopped. A group at a transaction marker thus costs nothing
+later, and a long aborted transaction is skipped over several rounds. Lag is computed on demand, at most every
+`CACHE_TTL_S`, and adds no work to produce, fetch or commit requests.
 
 A share group's start offsets take the place of committed offsets. Its lag in a partition is the smaller of two upper
 limits: the count, which includes acknowledged records, and the number of unfinished offsets, which includes markers.
@@ -123,6 +128,7 @@ class GroupLags:
         self._remote_ends: dict[_Partition, int] = {}
         self._counted: dict[_Position, _Counted] = {}
         self._round = 0
+        """The number of the current round. Counts are marked with it, so that the oldest can be repeated first."""
         self._shares = ShareProgress(broker)
 
     async def compute(self) -> Lags:
@@ -229,6 +235,9 @@ class GroupLags:
         if leader == self._broker.config.broker_id:
             await self._count_here(positions)
             return
+        # A count travels as a ListOffsets query. The timestamp `COUNT_FROM - start` asks the leader to count from
+        # `start`, and the response has the number of records in its timestamp field and the end of the count in its
+        # offset field.
         queries = [
             Query(position.topic, position.partition, COUNT_FROM - self._counted[position].start)
             for position in positions
@@ -326,15 +335,21 @@ def _plan_round(
 
 
 def largest(rows: Sequence[GroupLag], limit: int) -> list[GroupLag]:
-    """Return at most `limit` rows, the largest lag first. Up to half are chosen by loss, which often leaves no lag."""
-    lossy = set(heapq.nlargest(limit // 2, filter(_never_read, rows), key=_never_read))
-    lagging = heapq.nsmallest(limit - len(lossy), (row for row in rows if row not in lossy), _most_behind)
-    return sorted([*lossy, *lagging], key=_most_behind)
+    """Return at most `limit` rows to report, the largest lag first.
+
+    A group that has lost or skipped records often has no lag left, so a choice by lag alone would hide it. Up to half of
+    the rows are therefore those with the most lost and skipped records, and the rest are those with the largest lag.
+    """
+    lossy = set(heapq.nlargest(limit // 2, filter(_missed_records, rows), key=_missed_records))
+    lagging = heapq.nsmallest(
+        limit - len(lossy), (row for row in rows if row not in lossy), _largest_lag_first
+    )
+    return sorted([*lossy, *lagging], key=_largest_lag_first)
 
 
-def _never_read(lag: GroupLag) -> int:
+def _missed_records(lag: GroupLag) -> int:
     return (lag.lost or 0) + (lag.skipped or 0)
 
 
-def _most_behind(lag: GroupLag) -> tuple[int, str, str]:
+def _largest_lag_first(lag: GroupLag) -> tuple[int, str, str]:
     return -lag.lag, lag.group, lag.topic

@@ -1,10 +1,15 @@
 """Sums the records that a group has lost, skipped or given up, by group and topic.
 
 Records are *lost* if they were deleted before the group read them. They are *skipped* if they still existed, but the group
-jumped over them after a loss. A share group *gives up* a record by dropping it or by writing a dead letter.
+jumped over them after a loss. A share group *gives up* a record by dropping it or by copying it to a dead-letter topic.
 
-A consumer group's coordinator has its whole count. A share group's loss has two parts. Its coordinator reports how far the
-start offsets are below the log start, and each partition's leader reports the deleted offsets that the group has passed.
+The broker's metrics report these sums. For a consumer group, the coordinator has the whole count (`topic_losses`). A share
+group has a *start offset* in each partition, below which it has finished all records, and its loss has two parts:
+
+- The start offset is still below the log start. The coordinator reports the distance between them (`topic_losses`).
+- The start offset has moved past deleted records. The partition's leader reports their number (`passed_by_share_groups`).
+
+Different brokers may report the two parts, so a share group's total is the sum over all brokers.
 """
 
 from __future__ import annotations
@@ -23,10 +28,14 @@ if TYPE_CHECKING:
 
 
 class TopicLosses(NamedTuple):
-    """The coordinator's counts by group, then by topic. An omitted topic has none, and None means unknown."""
+    """The numbers of lost and skipped records that a coordinator has found, by group and then by topic.
+
+    A missing topic has a count of 0, and a count of None is unknown. A missing group means different things in the two
+    fields, so read them through `lost_in` and `skipped_in`.
+    """
 
     lost: dict[str, dict[str, int | None]]
-    """An omitted group is unknown."""
+    """If a group is missing, its losses are unknown."""
     skipped: dict[str, dict[str, int | None]] | None
     """An omitted group has skipped nothing. None means that the counts of all groups are unknown."""
 
@@ -51,7 +60,10 @@ class ShareFailure(NamedTuple):
 
 
 async def topic_losses(broker: Broker, shares: Sequence[Progress]) -> TopicLosses:
-    """Return the counts of the groups that this broker coordinates."""
+    """Return the lost and skipped records of the groups that this broker coordinates.
+
+    `shares` has the start offsets of the share groups, which are compared with the log start of each partition.
+    """
     checker = broker.groups.losses
     share_partitions = {(progress.topic, index) for progress in shares for index in progress.offsets}
     report, log_ranges = await asyncio.gather(checker.report(), checker.log_ranges(share_partitions, set()))

@@ -6,8 +6,12 @@
 The server starts after the Kafka listeners, so that importing aiohttp does not delay them. It is read-only but
 unauthenticated, so bind it to an address that only the cluster's own tools can reach.
 
-Responses are cached for a second, so frequent polling costs nothing extra. They are built in slices that yield to the
-event loop. At the connection limit the oldest connection is closed, so that no client can lock out the probes.
+The server shares its event loop with the Kafka clients, so it limits what its own clients can cost:
+
+- Responses are cached for a second (`_Cached`), so frequent polling causes no extra work.
+- A response about many partitions is built a few partitions at a time, and other tasks run in between.
+- At the connection limit, the oldest connection is closed instead of rejecting the new one. Otherwise a client with idle
+  connections could lock out the liveness and readiness probes of Kubernetes.
 """
 
 from __future__ import annotations
@@ -51,9 +55,11 @@ HTTP_IDLE_S: Final = 60.0
 CACHE_TTL_S: Final = 1.0
 """How long a response is cached."""
 _SAMPLE_INTERVAL_S = 5.0
+"""How often the partitions' rates are sampled and unused connections are closed."""
 # Partitions processed before yielding to the event loop. A slice takes less than a millisecond.
 _SLICE = 100
 _SHUTDOWN_S = 1.0
+"""How long `HttpServer.stop` lets requests in flight finish."""
 # Most reasons that `/readyz` lists.
 _MAX_REASONS = 20
 # Most cached responses of each route that takes a topic.
@@ -91,7 +97,11 @@ class _Cached(Generic[_T]):
 
 
 class HttpServer:
-    """The HTTP server of one broker."""
+    """The HTTP server of one broker. Call `start` to listen and `stop` at shutdown.
+
+    `ttl_s` is how long responses are cached. Consumer lag is expensive and has its own, longer lifetime, unless `ttl_s`
+    is 0.
+    """
 
     def __init__(self, broker: Broker, *, ttl_s: float = CACHE_TTL_S) -> None:
         self._broker = broker
@@ -116,7 +126,9 @@ class HttpServer:
         self._problems = _Cached(self._report_problems, now, ttl_s)
         self._verifications = _Cached(self._report_verifications, now, ttl_s)
         self._tiers_body = _Cached(self._report_tiers, now, ttl_s)
-        # Each of these three functions returns the cache for its arguments.
+        # Some routes take arguments, such as a topic name, and need one `_Cached` for each value. Each of the three
+        # functions below returns the `_Cached` for its arguments. The LRU cache keeps clients from creating any number of
+        # them.
         per_topic = functools.lru_cache(_CACHED_TOPICS)
         self._topic_details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
         self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, ttl_s))
@@ -177,6 +189,7 @@ class HttpServer:
 
     @web.middleware
     async def _mark_active(self, request: web.Request, handler: _Handle) -> web.StreamResponse:
+        """Note that a connection has sent a request, so that `_close_unused` leaves it to aiohttp's keep-alive timeout."""
         self._awaiting_request.pop(request.protocol, None)
         return await handler(request)
 

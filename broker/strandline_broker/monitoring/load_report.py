@@ -1,7 +1,11 @@
-"""The `load` object of `/v1/tiers`: a broker's load, and its busiest and largest replicas. The operator plans with it.
+"""Reports how busy a broker is and which replicas cause that, so that the operator can plan which replicas to move.
 
-Timing each partition would slow down every request. Instead, the measured load is divided among the replicas in proportion
-to an estimate of their work. A report covers the time since the previous report.
+The report is the `load` object of `/v1/tiers`, and covers the time since the previous report. A broker's *load* is the
+fraction of that time in which its event loop was busy.
+
+Timing each partition would slow down every request. Instead, a replica's *work* is estimated in CPU seconds from its
+traffic counters, and the measured load is divided in proportion. For example, if the load is 0.6 and one replica has a
+third of the estimated work, that replica is reported with a load of 0.2.
 """
 
 from __future__ import annotations
@@ -19,7 +23,8 @@ if TYPE_CHECKING:
 
 MAX_REPLICAS: Final = 200
 """The length limit of each list of replicas."""
-# Rough CPU costs, from the results for requests and throughput in docs/benchmarks.md.
+# Rough CPU seconds for each transfer of records and for each byte, from the results for requests and throughput in
+# docs/benchmarks.md.
 _TRANSFER_S: Final = 100e-6
 _BYTE_S: Final = 2e-9
 # A replica is charged at most this multiple of its estimate. Load with another cause, such as TLS handshakes, therefore
@@ -34,7 +39,10 @@ def estimate_work_s(partition: Partition) -> float:
 
 
 class LoadReporter:
-    """Builds successive reports. For each report, call `add` with all replicas and then `finish`."""
+    """Builds successive reports. For each report, call `add` until it has seen all replicas, and then `finish`.
+
+    Adding the replicas in several calls lets the caller yield to the event loop in between.
+    """
 
     def __init__(self) -> None:
         # The event loop's time and each replica's work at the previous report.
@@ -67,7 +75,11 @@ class LoadReporter:
         self._largest = heapq.nlargest(MAX_REPLICAS, self._largest, key=itemgetter(0))
 
     def finish(self, now: LoopTime) -> dict[str, Any] | None:
-        """Return the report, or None if no time has been measured since a previous report."""
+        """Return the current report, and start the next one at `now`.
+
+        A load needs two measurements, so the result is None for the first report, and if no time has passed since the
+        previous one.
+        """
         body = None
         if self._previous is not None and now.elapsed_s > self._previous.elapsed_s:
             body = self._body(now.elapsed_s - self._previous.elapsed_s, now.busy_s - self._previous.busy_s)

@@ -1,7 +1,11 @@
 """The broker's Prometheus metrics, defined in tables and read at scrape time.
 
-Each row has a metric's name, type and help text, and a function that reads its value. Components keep plain integer
-counters, so nothing here runs on the hot path. A scrape has two steps:
+A *scrape* is a request for `/metrics`. The broker's components do not call a metrics library. They keep plain integer
+counters, which this module reads only during a scrape, so nothing here runs on the hot path.
+
+Each table is a tuple of `_Row` objects that read from the same kind of object. For example, the rows of `_DISK` read from
+a `DiskSpace`. A row has a metric's name, type and help text, and a function that returns its value. To add a metric, add a
+row to the table of the object that has the value. A scrape has two steps:
 
 - `begin_snapshot` and `count_partitions` copy the values on the event loop, in microseconds per partition.
 - `MetricsRegistry.render` formats the copy, and may run in a thread.
@@ -60,6 +64,7 @@ _Source = TypeVar("_Source")
 _COUNTER, _GAUGE, _INFO = CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
 _HISTOGRAM = HistogramMetricFamily
 _PRESSURE: Final = {Pressure.FREE: 0, Pressure.THROTTLED: 1, Pressure.REFUSED: 2}
+"""The value of `strandline_disk_pressure` for each level."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +94,11 @@ def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
 
 
 def _histogram(durations: Durations, bucket_step: int = 1) -> _Histogram:
+    """Convert the counts of durations to the cumulative buckets of a Prometheus histogram.
+
+    Only every `bucket_step`-th bound is exported, which saves time series. The counts are cumulative, so the durations
+    of an omitted bucket are included in the next exported one.
+    """
     cumulative = list(accumulate(durations.counts))
     buckets = [(str(bound), float(cumulative[position])) for position, bound in enumerate(DURATION_BOUNDS_S)]
     return [*buckets[::bucket_step], ("+Inf", float(cumulative[-1]))], durations.total_s
