@@ -1,10 +1,15 @@
 """Authentication between brokers: the shared token, the inter-broker listener and outgoing connections.
 
-Traffic is encrypted by `peer_tls`. A broker needs both the token and a certificate that is announced in its Lease.
+The inter-broker listener accepts requests that clients must never send, such as the fetches that advance a high watermark.
+A peer must therefore prove that it is a broker of this cluster. All brokers read the same secret, the *token*, from a file,
+and use it as the password of a SASL SCRAM exchange. `peer_tls` encrypts the traffic, and also requires a certificate that
+the peer has announced in its Lease, the Kubernetes object with which a broker registers.
 
-A changed token file takes effect within seconds. The old token is valid for `PREVIOUS_TOKEN_VALIDITY_S`, so replication
-continues while the new token reaches every broker. Sessions expire after `SESSION_MS` and reauthenticate on the same
-connection, which eventually locks out a peer that has only the old token.
+The token can be replaced while the cluster runs:
+
+1. Each broker notices the changed file within seconds, and prefers the new token from then on.
+2. The old token stays valid for `PREVIOUS_TOKEN_VALIDITY_S`, so replication continues until every broker has the new one.
+3. Open connections must authenticate again every `SESSION_MS`, which eventually locks out a peer with only the old token.
 
 Importing the SASL modules and deriving keys takes about 20 ms. This happens on the first connection, or earlier in
 `warm_up`, so that it delays neither startup nor a leadership transfer. For the same reason the token's syntax is checked
@@ -49,8 +54,11 @@ MIN_TOKEN_CHARACTERS: Final = 32
 """128 bits for a hexadecimal token, and long enough to rule out a typed password."""
 MAX_TOKEN_CHARACTERS: Final = 1024
 TOKEN_CHECK_INTERVAL_S = 2.0
+"""How often the token file, recent rejections and remaining plaintext connections are checked."""
 PREVIOUS_TOKEN_VALIDITY_S: Final = 600.0
+"""How long the old token is still accepted after the file has changed."""
 SESSION_MS: Final = 600_000
+"""How long one authentication lasts. The peer then authenticates again on the same connection."""
 # How long a rejected token is reported. Followers retry more often, so a lasting rejection is reported without a gap.
 _REJECTION_REPORTED_S = 30.0
 _CONNECT_TIMEOUT_S = 10.0
@@ -60,8 +68,10 @@ _RESPONSE_TIMEOUT_S = 30.0
 _RESPONSE_OVERHEAD_BYTES = 16 * 1024 * 1024
 _SALT_BYTES = 16
 _SECRET_BYTES = 32
+# Leaves room for whitespace around the longest token, and limits the read if the path names the wrong file.
 _MAX_FILE_BYTES = 2 * MAX_TOKEN_CHARACTERS
-# The socket module imports `encodings.idna` when it first encodes a host name or address.
+# The modules that `warm_up` imports ahead of the first connection. `encodings.idna` is among them because the socket module
+# imports it when it first encodes a host name or address.
 _LATE_MODULES = (
     "strandline_broker.api.sasl",
     "strandline_broker.security.scram",
@@ -109,6 +119,7 @@ class InterBroker:
         # The salt is not secret. Keeping it for the life of the process lets peers derive their keys only once.
         self._salt = rng.randbytes(_SALT_BYTES)
         self._fallback_secret = rng.randbytes(_SECRET_BYTES)
+        # `guard` sets these two at the first incoming connection, because they need the slow imports.
         self._authenticator: SaslAuthenticator | None = None
         self._mechanisms: tuple[str, ...] = ()
         self._derived: _DerivedUsers | None = None
@@ -176,7 +187,10 @@ class InterBroker:
         self._rejected_at = self._clock.monotonic()
 
     async def report_rejections(self, problems: Problems) -> None:
-        """Report whether another broker has recently rejected this broker's token."""
+        """Report whether another broker has recently rejected this broker's token.
+
+        This runs periodically. It raises the problem for `_REJECTION_REPORTED_S` after a rejection, and then clears it.
+        """
         if self._clock.monotonic() - self._rejected_at < _REJECTION_REPORTED_S:
             cause = "another broker has a different inter-broker token, so the two cannot replicate"
             problems.report(Kind.INTER_BROKER_TOKEN_REJECTED, cause)
@@ -192,7 +206,11 @@ class InterBroker:
             self._previous = _PreviousToken(previous_token, valid_until)
 
     async def close_plaintext_connections(self) -> None:
-        """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS."""
+        """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS.
+
+        Such connections were accepted while some broker had no certificate, as during a rolling update. They are
+        long-lived, and would otherwise stay unencrypted.
+        """
         if not self._plaintext_connections:
             return
         if self.tls is None or self.tls.accepts_plain:
@@ -326,6 +344,8 @@ class TokenFile:
                 return False
             token = self._read()
         except (OSError, TokenError) as error:
+            # `version` is None if the file could not be examined. If that was also so last time, the error is logged
+            # already.
             is_still_missing = version is None and self._file_version is None
             if not is_still_missing:
                 logger.error(

@@ -1,12 +1,16 @@
 """Mutual TLS between brokers, with self-signed certificates that are pinned in their Leases.
 
-No CA or setup is needed. Each broker generates a key and a certificate once, stores them in `inter-broker.pem` on its
-volume, and announces the certificate in its Lease. Only a cluster's brokers may write its Leases, so an announced
-certificate identifies a broker. The client accepts only the certificate in the target broker's Lease, and the server
-accepts any certificate in a Lease of its cluster. Names and validity dates are irrelevant.
+Brokers encrypt their traffic without a certificate authority or any setup. Each broker generates a key and a certificate
+once, and stores them in `inter-broker.pem` on its volume. It *announces* the certificate in its Lease, the Kubernetes
+object with which it registers. Only a cluster's brokers may write its Leases, so an announced certificate identifies a
+broker.
 
-The key is persistent because the data plane must survive a control plane outage (invariant 3). A broker that restarts
-while the cluster store is unavailable could not announce a new key, and its peers would reject it.
+In this module, the *client* is the broker that opens a connection, and the *server* is the broker that accepts it. The
+client accepts only the certificate in the server's Lease. The server accepts any certificate in a Lease of its cluster.
+Names and validity dates are irrelevant.
+
+The key is kept across restarts, because replication must continue while the Kubernetes API is unavailable. A broker that
+restarted during such an outage could not announce a new key, and its peers would reject it.
 
 A broker without encryption (an older version, or `inter_broker_encryption` disabled) announces no certificate:
 
@@ -44,7 +48,7 @@ logger = logging.getLogger(__name__)
 
 KEY_FILE: Final = "inter-broker.pem"
 MIN_RELIST_INTERVAL_S: Final = 10.0
-"""Minimum interval between relists of the Leases, which unauthenticated peers can trigger."""
+"""Shortest time between two calls that list the Leases. Without it, unauthenticated peers could flood the API server."""
 _MAX_FILE_BYTES: Final = 64 * 1024
 
 
@@ -83,7 +87,10 @@ class PeerTls:
 
     @property
     def current(self) -> ssl.SSLContext:
-        """See `TlsSource.current`. The context is rebuilt whenever the certificates in the Leases have changed."""
+        """The context for incoming connections, which trusts the certificates that the Leases announce now.
+
+        Reading this property builds a new context if those certificates have changed.
+        """
         # Stopped brokers are trusted too, because their restart is not visible while the cluster store is unavailable.
         trusted = frozenset(lease.certificate for lease in self._view.leases.values() if lease.certificate)
         if trusted != self._trusted:
@@ -93,15 +100,19 @@ class PeerTls:
 
     @property
     def accepts_plain(self) -> bool:
-        """See `TlsSource.accepts_plain`."""
+        """Whether plaintext connections are accepted, which is so while another running broker announces no certificate."""
         return bool(plain_brokers(self._view.leases.values(), self._own_id))
 
     def check(self) -> bool:
-        """See `TlsSource.check`. The key never changes while the broker runs, so there is nothing to reload."""
+        """Return False, which tells the listener that no key was reloaded. The key never changes while the broker runs."""
         return False
 
     def handshake_failed(self, error: OSError) -> str:
-        """See `TlsSource.handshake_failed`."""
+        """Return the explanation to log for an incoming handshake that failed.
+
+        If the peer used plaintext or an unknown certificate, this broker's copy of the Leases may be outdated. They are
+        then listed again, so that the peer's next attempt can succeed.
+        """
         if isinstance(error, NotTlsError):
             self.refresh_leases()
             return "the inter-broker listener requires TLS; clients must use another listener"
@@ -111,7 +122,10 @@ class PeerTls:
         return f"TLS handshake failed: {error}"
 
     def refresh_leases(self) -> None:
-        """Relist the Leases, because a peer does not match them and the watch may be lagging."""
+        """List the Leases again in the background, unless that was done within `MIN_RELIST_INTERVAL_S`.
+
+        This is called when a peer does not match its Lease, because the watch that normally delivers changes may lag.
+        """
         now = asyncio.get_running_loop().time()
         if now - self._relisted_at >= MIN_RELIST_INTERVAL_S:
             self._relisted_at = now
@@ -131,6 +145,7 @@ class PeerTls:
     def _make_server_context(self, trusted: frozenset[str]) -> ssl.SSLContext:
         context = self._make_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
+        # This flag lets a trusted certificate end the chain although it is not a certificate authority.
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
         context.num_tickets = 0  # connections are long-lived, so sessions are never resumed
         for certificate in sorted(trusted):
@@ -185,9 +200,10 @@ def _store_key(path: Path, pem: bytes) -> None:
 
 
 def _try_handshake(path: Path, certificate: str) -> None:
-    """Authenticate with a key file as a broker does to its peers. Raises ssl.SSLError.
+    """Test a key file by running a TLS handshake in memory, with the file at both ends. Raises ssl.SSLError.
 
-    The file has no checksum, and a damaged key or validity date may still load.
+    The file has no checksum, and a damaged key or validity date may still load. Only a handshake shows whether peers would
+    accept it.
     """
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False

@@ -40,7 +40,7 @@ class Replicas:
             end = partition.leadership.followers[replica_id].log_end
             return 0.01 if end >= self.paused_at.get(replica_id, end + 1) else 0.0
 
-        monkeypatch.setattr(ReplicaFetchHandler, "_throttled_s", throttled_s)
+        monkeypatch.setattr(ReplicaFetchHandler, "_throttle_delay_s", throttled_s)
 
     @property
     def leader_id(self) -> int:

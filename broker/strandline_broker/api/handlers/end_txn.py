@@ -6,6 +6,11 @@ The response is sent when the outcome is durable; the markers follow. A commit w
 
 Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 bumps and returns the producer epoch (both
 KIP-890).
+
+A transactional producer sends this request to commit or abort. The coordinator stores the outcome, and then writes a
+*marker* to each partition of the transaction, which tells consumers whether the records count. The work is done by the
+*shard*, the part of the transaction coordinator that owns this transactional id. The shard delivers its result through a
+*ticket*, which the handler awaits.
 """
 
 from __future__ import annotations
@@ -26,7 +31,9 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.END_TXN
 
 _FIRST_WITH_FENCED = 2
+"""The first version whose clients understand PRODUCER_FENCED."""
 _FIRST_WITH_EPOCH = 5
+"""The first version in which the end of a transaction gives the producer a new epoch."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -43,11 +50,14 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, WRITE_TRANSACTIONAL_ID, end_request.transactional_id)
         if not end_request.transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
+        # A producer that has run out of epochs needs a new id. The shard cannot wait for one, so the id is allocated now.
+        # The result is -1 if no new id is needed.
         new_producer_id = await broker.transactions.new_producer_id(end_request.transactional_id)
     except KafkaError as error:
         return producer_error(error.code)
     if end_request.commit:
-        # Commits are held while a restore point is cut.
+        # A restore point records an offset for each partition. Commits wait while those offsets are chosen, so that the
+        # point does not contain only a part of a committed transaction.
         await broker.transactions.hold.wait()
     broker.transactions.run(
         end_request.transactional_id,

@@ -14,21 +14,39 @@ a client's quota is served, and the client is throttled afterwards; Kafka withho
 Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-392), v12 flexible, diverging epochs
 (KIP-595), v13 topic ids (KIP-516), v15 ReplicaState (KIP-903), v16 node endpoints (KIP-951), v17-18 replica fields.
 
-A response holds slices of segment files, which the network layer passes to sendfile unless they are small. A request that
-finds fewer than `min_bytes` is parked, with its connection muted, until enough data arrives or it times out. An incremental
-fetch reads only the partitions that have changed (`api.fetch_watch`). Records that are only in the bucket are read by
-`replica.remote_reads`.
+This module serves the fetches of consumers, and passes those of followers to `fetch_replica.py`. It uses these terms:
 
-Records that are not in the page cache are loaded by `log.cold_reads`. If they would be the first of the response, the fetch
-waits for them, even beyond its `max_wait_ms`, because Kafka returns local records to a fetch that does not wait. Otherwise
-the response omits them. Clients and sessions rotate their partitions, so each partition becomes the first (KIP-74).
+- A *target* is one requested partition with its fetch offset, and a *row* is that partition's entry in the response.
+- A *session* remembers a client's targets. A *full* fetch names all its targets, and has a session epoch of 0 or -1. An
+  *incremental* fetch has a positive epoch, and names only the targets that have changed.
+- A *watch* (`api.fetch_watch`) learns which partitions have changed, so that an incremental fetch skips the idle ones.
+- A *parked* fetch waits for records. Its connection is *muted* meanwhile, which means that no further request is handled.
+
+A fetch takes these steps:
+
+1. `FetchHandler.handle` opens the session and reads the targets.
+2. If there are `min_bytes` of records, or an error that the client must see, the handler responds at once.
+3. Otherwise the fetch is parked until enough records arrive or its `max_wait_ms` has passed.
+4. `_respond` then reads the targets again and sends the result. The records of the first read are not kept.
+
+Records come from one of three places:
+
+- Records in the page cache are returned as slices of segment files, which the network layer passes to sendfile unless they
+  are small.
+- *Cold* records are on the disk but not in the page cache. Reading them would block the event loop, so a thread *loads*
+  them (`log.cold_reads`). If they would be the first records of the response, the fetch waits for the load, even beyond its
+  `max_wait_ms`, because Kafka returns local records to a fetch that does not wait. Otherwise the response omits them.
+  Clients and sessions rotate their partitions, so each partition eventually comes first (KIP-74).
+- Records that are only in the bucket, the object store of tiered topics, are read in the background by
+  `replica.remote_reads`.
 
 With isolation level 1 (read committed), a client receives and waits for records below the last stable offset only. The
 response lists the aborted transactions that overlap the records, and the client filters them out.
 
-A *target* is one requested partition with its fetch offset, and a *row* is that partition's entry in the response.
 `FetchHandler.handle` and `_read` run for every fetch and every target, so they inline the common case instead of calling
-helpers, and a row is a plain tuple.
+helpers. For the same reason, a row is a plain tuple:
+
+    (index, error code, high watermark, last stable offset, log start, aborted transactions, preferred replica, records)
 """
 
 from __future__ import annotations
@@ -77,20 +95,26 @@ _NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
 _ROW_LOG_START = 4
 _ROW_RECORDS = 7
 _FIRST_WITH_RACK = 11
+"""The first version in which a consumer may read from a follower."""
 _MAX_DISK_WAIT_S = float(OVERDUE_TICKS)
+"""How long one fetch may wait for the disk in total. It then reports KAFKA_STORAGE_ERROR for the partition."""
 
 
 class _ColdScan:
-    """The cold reads that one pass over the partitions of a fetch has met."""
+    """Records which partitions missed the page cache during one call of `FetchHandler._read`.
 
-    __slots__ = ("awaited", "count", "may_wait")
+    The handler uses it afterwards to decide whether the fetch must wait for the disk. It is created at the first miss, so
+    the usual fetch does not pay for it.
+    """
+
+    __slots__ = ("count", "first_load", "may_wait")
 
     def __init__(self, *, may_wait: bool = True) -> None:
         self.may_wait = may_wait
         """False once the fetch has waited for the disk until its deadline."""
         self.count = 0
         """The number of partitions whose records were not in the page cache."""
-        self.awaited: Load | None = None
+        self.first_load: Load | None = None
         """The load of the response's first records. Once it is set, the pass only starts loads and takes no records."""
 
 
@@ -146,7 +170,11 @@ class FetchOperation(Pending):
         """False once records have woken an incremental fetch. Its watch then knows which partitions have them."""
 
     def data_arrived(self, byte_count: int) -> None:
-        """Count newly available bytes. Zero signals a role change or a finished bucket read, and completes the fetch."""
+        """Count newly available bytes, and schedule the response once there are `min_bytes`.
+
+        A `byte_count` of zero is a signal to respond regardless of `min_bytes`. It means that this broker's role for a
+        partition has changed, or that a read from the bucket has finished. All targets are then read again.
+        """
         self.available += byte_count
         if byte_count == 0:
             self.needs_full_scan = True
@@ -192,11 +220,15 @@ class FetchHandler:
         self._loop = loop
         self._max_bytes = max_bytes
         self._max_parked = max_parked
-        # At most one per connection, because parking mutes the connection.
+        # Each connection has at most one parked fetch, because parking mutes the connection.
         self._parked: dict[Connection, FetchOperation] = {}
+        # One timer for each connection, which its successive fetches reuse.
         self._deadlines: dict[Connection, Deadline] = {}
+        # The parked fetches that have been woken, and respond in the next iteration of the loop.
         self._ready: list[FetchOperation] = []
-        # Describes the latest call of `_read`. It is None if all records were in the page cache.
+        # An additional result of `_read`. The caller resets it before the call, `_note_cold_read` fills it in, and the
+        # caller inspects it afterwards. No other fetch can interfere, because `_read` never awaits. It stays None if all
+        # records were in the page cache.
         self._cold: _ColdScan | None = None
 
     @property
@@ -226,6 +258,7 @@ class FetchHandler:
             session, targets = self._sessions.open(request, version, now, connection.principal)
         except KafkaError as error:
             return encode_fetch_response(version, header.correlation_id, int(error.code), 0, [])
+        # After OFFSET_OUT_OF_RANGE, the next fetch shows where the consumer has resumed, and so which records it missed.
         if self._resets.pending_by_connection:
             self._resets.note_fetch(connection, request, now)
         # A full fetch scans all its targets. An incremental fetch, whose session epoch is positive, scans fewer.
@@ -240,7 +273,8 @@ class FetchHandler:
         topics, byte_count, must_respond = self._read(
             connection, request, session, targets_to_scan, version, reads
         )
-        load = self._cold.awaited if self._cold is not None else None
+        load = self._cold.first_load if self._cold is not None else None
+        # Respond now, unless the first records are still being loaded or there is a reason and room to wait for more.
         if load is None and (
             byte_count >= request.min_bytes
             or self._cold is not None  # more records exist, and the next fetch can wait for the disk
@@ -250,7 +284,7 @@ class FetchHandler:
             or len(self._parked) >= self._max_parked
         ):
             if self._quotas.on_fetch:
-                return self._metered(
+                return self._encode_within_quota(
                     connection, version, header.correlation_id, request, session, topics, byte_count
                 )
             return encode_rows(
@@ -266,7 +300,7 @@ class FetchHandler:
             return self._park_for_disk(operation, load)
         return self._park(operation)
 
-    def _metered(
+    def _encode_within_quota(
         self,
         connection: Connection,
         version: int,
@@ -298,9 +332,11 @@ class FetchHandler:
         )
 
     def _hold_if_early(self, connection: Connection, header: RequestHeader, request: FetchRequest) -> bool:
-        """Hold the request if none of its partitions is here yet, and return whether it is held.
+        """Hold the request if none of its partitions is on this broker yet, and return whether it is held.
 
-        An unauthorized client does not wait, because the delay would reveal that the topic is being created.
+        A client can learn of a new partition before this broker has opened it. A held request is handled again later, which
+        spares the client an error. An unauthorized client does not wait, because the delay would reveal that the topic is
+        being created.
         """
         for key, parts in request.topics:
             for part in parts:
@@ -344,7 +380,11 @@ class FetchHandler:
         return deadline
 
     def _expire(self, connection: Connection) -> None:
-        """Complete the parked fetch, if there is one. A response leaves its deadline for the next fetch to replace."""
+        """Respond to the connection's parked fetch, because its time is up.
+
+        A response does not cancel the connection's timer, so the timer may fire when no fetch is parked. A fetch that was
+        waiting for the disk reads once more, but may not wait again.
+        """
         operation = self._parked.get(connection)
         if operation is None:
             return
@@ -354,7 +394,11 @@ class FetchHandler:
             self._respond(operation, _ColdScan(may_wait=False))
 
     def ready(self, operation: FetchOperation) -> None:
-        """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
+        """Schedule the response of a woken fetch for the next iteration of the loop.
+
+        The producer that woke the fetch may have sent batches for further partitions. By then those are written too, so one
+        response carries them all.
+        """
         if not self._ready:
             self._loop.call_soon(self._respond_to_ready)
         self._ready.append(operation)
@@ -382,11 +426,11 @@ class FetchHandler:
         topics, byte_count, _ = self._read(
             connection, request, session, targets_to_scan, version, [], final=True
         )
-        if self._cold is not None and self._cold.awaited is not None:
-            self._park_for_disk(operation, self._cold.awaited)
+        if self._cold is not None and self._cold.first_load is not None:
+            self._park_for_disk(operation, self._cold.first_load)
             return
         if self._quotas.on_fetch:
-            response = self._metered(
+            response = self._encode_within_quota(
                 connection, version, correlation_id, request, session, topics, byte_count
             )
         else:
@@ -404,6 +448,7 @@ class FetchHandler:
             self.remote_reads.remove_waiter(read, operation, lost=lost)
         if operation.watch.parked is operation:
             operation.watch.parked = None
+        # The watch of a full fetch was created for this wait only. That of an incremental fetch belongs to the session.
         if operation.request.session_epoch <= 0:
             operation.watch.close()
 
@@ -427,7 +472,11 @@ class FetchHandler:
     def _denied_topics(
         self, connection: Connection, session: FetchSession | None, targets: Collection[FetchTarget]
     ) -> Mapping[TopicKey, KafkaError]:
-        """Return the topics that the client may not read. A whole session is checked again when its permissions change."""
+        """Return the error for each topic that the client may not read.
+
+        With a session, all its topics are checked, and not only `targets`, because a revoked permission also affects idle
+        partitions. The session remembers the permissions that passed, so the check is repeated only after they change.
+        """
         permissions = None
         if session is not None:
             permissions = self._access.permissions(connection)
@@ -448,7 +497,10 @@ class FetchHandler:
         targets: Collection[FetchTarget],
         topics: dict[TopicKey, list[Row]],
     ) -> list[FetchTarget]:
-        """Return the authorized targets, and add error rows for the others to `topics`. Idle partitions count too."""
+        """Return the targets that the client may read, and add error rows for the others to `topics`.
+
+        If the session has a watch, all the session's targets are considered, so that idle partitions get their errors too.
+        """
         if session is not None and session.watch is not None:
             targets = session.watch.begin_full_scan(session.targets.values(), self._clock.monotonic())
         allowed = []
@@ -552,7 +604,11 @@ class FetchHandler:
         return None
 
     def _hidden_partition(self, connection: Connection, target: FetchTarget) -> Partition:
-        """Return a hidden partition, which only a broker may read, to repair its copy. Raises KafkaError for others."""
+        """Look up a partition that is not among those served to clients. Raises KafkaError if it cannot be read.
+
+        A *hidden* partition has a log on this broker, but appears not to exist to clients. Another broker may still read it
+        on the inter-broker listener, to repair its own copy.
+        """
         partition = None
         if connection.listener.internal:
             partition = self._replicas.find_for_broker(target.key, target.index)
@@ -594,14 +650,16 @@ class FetchHandler:
         offset = target.fetch_offset
         cold = self._cold
         # A fetch that waits for the disk reads all partitions again afterwards, so it takes no records now.
-        is_waiting = cold is not None and cold.awaited is not None
+        is_waiting = cold is not None and cold.first_load is not None
         committed = request.isolation_level == READ_COMMITTED
         if (
             offset < partition.log.start_offset
             and partition.tier is not None
             and partition.tier.holds(offset)
         ):
-            # A restored mirror has an open transaction in the bucket until the marker is copied again.
+            # Records in the bucket normally lie below the last stable offset. A mirror topic that was restored is the
+            # exception, because it can have an open transaction there until the marker is copied from its source again. A
+            # read committed fetch must then stop at `stable_end`.
             stable_end = None
             if committed and partition.log.config.mirror_source:
                 stable_end = partition.last_stable_offset
@@ -636,10 +694,10 @@ class FetchHandler:
         if partition.log.files.cold_reads.is_overdue(read.load):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(read))
         cold.count += 1
-        if is_first and cold.awaited is None:
+        if is_first and cold.first_load is None:
             if not cold.may_wait:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(read))
-            cold.awaited = read.load
+            cold.first_load = read.load
 
     def _read_remote(
         self,
@@ -661,7 +719,9 @@ class FetchHandler:
             self.failures.fetch_waits(partition, target.fetch_offset)
             return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
-        # A required read starts even if `remote_reads` has no room for it.
+        # `remote_reads` limits the memory of all reads, but a required read starts regardless. The first read of a fetch
+        # that can still wait is required, so that every fetch makes progress. In the final pass, a read is required only
+        # while the bucket is failing, so that the client gets the error below instead of an empty response.
         is_required = self.remote_reads.is_failing if final else not reads
         may_start = len(reads) < MAX_PER_FETCH and (is_required or self.remote_reads.has_room(max_bytes))
         read = self.remote_reads.get_or_start(

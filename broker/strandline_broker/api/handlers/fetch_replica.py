@@ -1,8 +1,18 @@
 """Serves the Fetch requests of followers on the inter-broker listener.
 
-Unlike a consumer fetch (`fetch.py`), a replica fetch reads up to the log end, and its fetch offset reports the follower's
-progress, which advances the high watermark. The logs are compared first, and the offset of a diverging follower is ignored
-(design section 3.4).
+A follower replicates by sending one Fetch after another to the leader, for all the partitions that it follows there. Unlike
+a consumer's fetch (`fetch.py`), such a fetch reads up to the log end. Its fetch offset also tells the leader how much the
+follower has stored, which advances the high watermark.
+
+A *target* is one requested partition with its fetch offset, and a *row* is that partition's entry in the response. To
+*scan* a target, the leader takes three steps:
+
+1. It compares the two logs by the follower's last epoch and offset. If the follower has records that the leader lacks, the
+   logs *diverge*. The row then tells the follower where to truncate, and the other steps are skipped.
+2. It records the follower's progress.
+3. It adds the records that the follower lacks to the response.
+
+A fetch that finds nothing to send is *parked*, which means that its response is postponed.
 
 *Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `HIGH_WATERMARK_DELAY_MS` if the follower has
 not received the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker.
@@ -62,6 +72,7 @@ SCAN_INTERVAL_PER_PARTITION_S = 0.002
 FULL_SCAN_INTERVAL_MAX_S = 7.5
 """Default for the longest interval between full scans."""
 MANY_JOINING = 100
+"""Up to this many partitions whose ISR a follower may join are scanned with every fetch."""
 JOINING_SCAN_INTERVAL_S = 0.5
 """Interval between scans of more than `MANY_JOINING` partitions whose ISR a follower may join.
 
@@ -70,7 +81,12 @@ A restarted broker rejoins thousands of ISRs while it fetches continuously. This
 
 
 class ReplicaFeed:
-    """Tracks the partitions that have changes for one follower. Implements `replica.partition.ReplicaWaiter`."""
+    """Tracks which partitions have news for one follower connection, so that a fetch need not scan the idle ones.
+
+    The feed outlives each fetch. Partitions call `data_arrived` and `high_watermark_moved`
+    (`replica.partition.ReplicaWaiter`), and the feed notes them in `changed` and `moved`. A scan takes the entries of
+    `changed`, and a response takes those of `moved`. These dictionaries, and `joinable`, are ordered sets.
+    """
 
     __slots__ = (
         "_full_scan_at",
@@ -106,6 +122,7 @@ class ReplicaFeed:
         self.parked: ReplicaFetchOperation | None = None
         """The follower's parked fetch, if any."""
         self.deadline = Deadline(loop, self._expired)
+        """The timer that ends the wait of the parked fetch."""
         self.throttled: Container[TargetKey] = ()
         """Partitions that are throttled while the fetch is parked. Their new records do not wake it."""
         self.changed: dict[TargetKey, None] = {}
@@ -184,6 +201,7 @@ class ReplicaFeed:
         return self._take_changed(operation.session)
 
     def _take_changed(self, session: FetchSession) -> list[FetchTarget]:
+        """Return the session's targets that have changed, and forget those changes."""
         if not self.changed:
             return []
         targets = session.targets
@@ -267,7 +285,7 @@ class ReplicaFetchOperation(Pending):
 
 
 class _ReadResult:
-    """The partial result of one fetch."""
+    """Collects the rows of one response, and tracks its size limit, while the targets are scanned."""
 
     __slots__ = (
         "byte_count", "cold_count", "is_incremental", "must_respond", "now", "remaining_bytes", "request",
@@ -332,10 +350,13 @@ class ReplicaFetchHandler:
             session, targets = self._sessions.open(request, version, now)
         except KafkaError as error:
             return encode_fetch_response(version, correlation_id, int(error.code), 0, [])
+        # Strandline adds two fields for tiered partitions. The first reports where the follower's local log starts.
         for topic_id, index, local_start in request.local_starts:
             partition = self._replicas.find_for_broker(topic_id, index)
             if partition is not None and partition.tier is not None and partition.is_leader:
                 partition.tier.follower_starts[request.replica_id] = local_start
+        # With the second, a follower whose disk is filling asks the leader to close a segment, so that it is uploaded. The
+        # follower may delete only records that are in the bucket.
         for topic_id, index, offset in request.seals:
             partition = self._replicas.find_for_broker(topic_id, index)
             if partition is not None and partition.tier is not None and partition.is_leader:
@@ -346,12 +367,14 @@ class ReplicaFetchHandler:
                 self._loop, self._respond, self._full_scan_interval_max_s
             )
         result = _ReadResult(request, session, self._max_bytes, now)
-        self._read(feed, result, feed.targets_to_scan(request, session, targets, now), arrived=True)
+        self._read(feed, result, feed.targets_to_scan(request, session, targets, now), is_first_read=True)
         if result.byte_count or result.must_respond or request.max_wait_ms <= 0 or not targets:
             return self._encode(feed, result, connection, version, correlation_id)
+        # The fetch will be parked, and the rows of this read are discarded. They had new offsets but no records, so their
+        # partitions are noted for the eventual response.
         for topic, rows in result.topics.items():
             for row in rows:
-                feed.moved[topic, cast("int", row[0])] = None  # not sent now, so keep it pending
+                feed.moved[topic, cast("int", row[0])] = None
         operation = feed.parked = ReplicaFetchOperation(
             self, connection, feed, header, request, session, targets
         )
@@ -380,7 +403,11 @@ class ReplicaFetchHandler:
         return len(operation.targets) < self._replicas.followed_by(operation.request.replica_id)
 
     def ready(self, operation: ReplicaFetchOperation) -> None:
-        """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
+        """Schedule the response of a woken fetch for the next iteration of the loop.
+
+        The producer that woke the fetch may have sent batches for further partitions. By then those are written too, so one
+        response carries them all.
+        """
         if not self._ready:
             self._loop.call_soon(self._respond_to_ready)
         self._ready.append(operation)
@@ -404,7 +431,7 @@ class ReplicaFetchHandler:
         feed.parked, feed.throttled = None, ()
         feed.deadline.clear()
         result = _ReadResult(operation.request, operation.session, self._max_bytes, self._clock.monotonic())
-        self._read(feed, result, feed.changed_targets(operation), arrived=False)
+        self._read(feed, result, feed.changed_targets(operation), is_first_read=False)
         operation.complete_now(
             self._encode(feed, result, operation.connection, operation.version, operation.correlation_id)
         )
@@ -426,7 +453,7 @@ class ReplicaFetchHandler:
                 if target is None:
                     continue  # the follower has removed the partition from its session
                 if partition is None or not _is_caught_up(target, partition):
-                    self._read(feed, result, (target,), arrived=False)
+                    self._read(feed, result, (target,), is_first_read=False)
                     continue
                 row = _row(partition, target, None, self._clock, result.is_incremental)
                 if row is not None:
@@ -442,11 +469,12 @@ class ReplicaFetchHandler:
             feed.close()
 
     def _read(
-        self, feed: ReplicaFeed, result: _ReadResult, targets: Collection[FetchTarget], *, arrived: bool
+        self, feed: ReplicaFeed, result: _ReadResult, targets: Collection[FetchTarget], *, is_first_read: bool
     ) -> None:
-        """Add the row of each target to `result`, and keep the targets with unsent records in the feed.
+        """Scan each target, and add its row to `result`. Targets with unsent records stay marked as changed in the feed.
 
-        `arrived` is True only for the first read of a fetch, so that the follower's progress is recorded once.
+        `is_first_read` is True when the fetch has just arrived. Only then is the follower's progress recorded, because a
+        later read of the same fetch tells nothing new about the follower.
         """
         request = result.request
         joining = []
@@ -473,8 +501,9 @@ class ReplicaFetchHandler:
                     result.must_respond = True
                     row = _diverging_row(partition, target, diverging)
                 else:
-                    if arrived:
-                        if _record_progress(partition, request, target, result.now):
+                    if is_first_read:
+                        may_join_isr = _record_progress(partition, request, target, result.now)
+                        if may_join_isr:
                             feed.joinable[key] = None
                             joining.append(key)
                         elif feed.joinable:
@@ -489,7 +518,8 @@ class ReplicaFetchHandler:
             except KafkaError as error:
                 result.must_respond = True
                 row = error_row(self._replicas, target, error, partition)
-            feed.moved.pop(key, None)  # including changes that this follower's progress caused
+            # The row has the latest offsets, even if this follower's own progress has just moved the high watermark.
+            feed.moved.pop(key, None)
             if row is not None:
                 result.topics.setdefault(target.key, []).append(row)
         if joining:
@@ -500,14 +530,16 @@ class ReplicaFetchHandler:
     ) -> FileSlice | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         replica_id, limit = result.request.replica_id, self._limit
-        wait_s = self._throttled_s(partition, replica_id, result.now)
+        wait_s = self._throttle_delay_s(partition, replica_id, result.now)
         if wait_s > 0:
             result.throttled[target.name] = wait_s
             return None
         if result.remaining_bytes <= 0 and result.byte_count:
             return None  # the response is full
         if result.cold_count >= MAX_LOADS_PER_FETCH and target.fetch_offset < partition.high_watermark:
-            return None  # no producer waits for these records
+            # This fetch has started enough loads from the disk. These records are committed, so no producer waits for
+            # them, and they can be left to a later fetch.
+            return None
         max_bytes = result.remaining_bytes if result.remaining_bytes < target.max_bytes else target.max_bytes
         if limit is not None:
             max_bytes = limit.max_fetch_bytes(partition, replica_id, max_bytes)
@@ -517,6 +549,8 @@ class ReplicaFetchHandler:
                     target.fetch_offset, max_bytes, min_one_batch=result.byte_count == 0
                 )
         except ColdRead as cold:
+            # The records are not in the page cache, and a thread is loading them. The end of that load wakes the fetch as
+            # new records would.
             result.cold_count += 1
             if not partition.log.files.cold_reads.is_overdue(cold.load):
                 cold.load.waiters[feed] = partial(feed.data_arrived, target.name)
@@ -532,7 +566,7 @@ class ReplicaFetchHandler:
                 limit.count_bytes(partition, replica_id, length, result.now)
         return file_slice
 
-    def _throttled_s(self, partition: Partition, replica_id: int, now: float) -> float:
+    def _throttle_delay_s(self, partition: Partition, replica_id: int, now: float) -> float:
         """Return the remaining throttle delay for a follower. In-sync followers are never throttled."""
         limit, leadership = self._limit, partition.leadership
         if limit is None or leadership is None:

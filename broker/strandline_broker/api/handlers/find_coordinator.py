@@ -4,6 +4,10 @@ Differences from Kafka: `__consumer_offsets` is created with the cluster, not by
 version without transactions or share groups, requests for that type of coordinator return COORDINATOR_NOT_AVAILABLE.
 
 Version notes: v1 key type, v3 flexible, v4 several keys at once (KIP-699), v6 share coordinators (KIP-932).
+
+A client sends this request to any broker to learn which broker manages its group or its transactions. The *key* is a group
+id, a transactional id or a share partition. Each key maps to one partition of an internal topic, and the leader of that
+partition is the key's coordinator.
 """
 
 from __future__ import annotations
@@ -27,24 +31,27 @@ from strandline_cluster.model import NO_LEADER
 KEY = ApiKey.FIND_COORDINATOR
 
 _GROUP, _TRANSACTION, _SHARE = 0, 1, 2
-"""Key types."""
+"""The values of the request's `key_type`. Version 0 has no such field and always names a group."""
 _PERMISSIONS = {_GROUP: DESCRIBE_GROUP, _TRANSACTION: DESCRIBE_TRANSACTIONAL_ID, _SHARE: CLUSTER_ACTION}
 _FIRST_WITH_KEYS = 4
 _FIRST_WITH_SHARE = 6
 _SHARE_KEY = re.compile(r"(.+):([A-Za-z0-9_-]{22}):([0-9]{1,9})", re.DOTALL)
+"""`<group id>:<topic id>:<partition>`. The topic id has 22 characters of URL-safe base64, without padding."""
 _NO_BROKER = BrokerAddress(-1, "", -1, None)
+"""The address that accompanies an error."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Return the leader of each key's partition of the internal topic."""
+    """Return the coordinator of each requested key. A key that is named twice gets one row."""
     body = request.body
     if request.version < _FIRST_WITH_KEYS:
-        return _entry(broker, request, body.key)
+        return _coordinator_row(broker, request, body.key)
     keys = dict.fromkeys(body.coordinator_keys)
-    return {"coordinators": [{"key": key, **_entry(broker, request, key)} for key in keys]}
+    return {"coordinators": [{"key": key, **_coordinator_row(broker, request, key)} for key in keys]}
 
 
-def _entry(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
+def _coordinator_row(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
+    """Return the response fields for one key: the coordinator's address, or the reason why there is none."""
     error, message, address = ErrorCode.NONE, "", _NO_BROKER
     try:
         address = _coordinator_address(broker, request, key)
@@ -63,8 +70,10 @@ def _authorize(broker: BrokerApi, request: Request, key_type: int, key: str) -> 
     """Raise KafkaError unless the client may look up this key."""
     is_groupless = key_type == _GROUP and key == GROUPLESS_CONSUMER
     if is_groupless and not broker.access.may(request.connection, DESCRIBE_GROUP, key):
-        # The client does not use the group and cannot avoid this request, so the denial is not logged or counted.
+        # `strandline consume` without `--group` uses a placeholder group id, because librdkafka requires one and looks up
+        # its coordinator. That denial is harmless, so it bypasses `check`, which would log and count it.
         raise KafkaError(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+    # An unknown key type passes here, and `_coordinator_id` rejects it.
     if key_type in _PERMISSIONS:
         broker.access.check(request.connection, _PERMISSIONS[key_type], key)
 

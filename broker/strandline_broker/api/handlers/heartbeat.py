@@ -3,6 +3,12 @@
 Differences from Kafka: none known. While the group is loading, the response is NONE, so that members stay in the group.
 
 Version notes: v3 static membership (KIP-345), v4 flexible.
+
+Each member of a classic group sends heartbeats to show that it is alive. The error code REBALANCE_IN_PROGRESS tells the
+member to join again.
+
+The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
+shard responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -45,4 +51,5 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
 
 
 def _error_response(code: ErrorCode) -> Mapping[str, Any]:
+    """Build the response for an error. A coordinator that is still loading reports success, so that the member stays."""
     return requests.error_only(ErrorCode.NONE if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code)

@@ -5,6 +5,16 @@ transaction. In transaction version 1, a producer cannot recover once a new inst
 
 Version notes: v3 sends the previous producer id and epoch (KIP-360), either both or neither. As in Kafka, an idempotent
 producer always gets a new id with epoch 0, because it bumps its own epoch. v4 PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE.
+
+A producer sends this request before its first write, to get the id and epoch with which it labels its batches. There are
+two cases:
+
+- An idempotent producer has no transactional id. Any broker gives it a new producer id.
+- A transactional producer asks its coordinator. The new epoch *fences* earlier instances with the same transactional id,
+  which means that their requests are rejected from then on.
+
+In the second case, the work is done by the *shard*, the part of the transaction coordinator that owns this transactional
+id. The shard delivers its result through a *ticket*, which the handler awaits.
 """
 
 from __future__ import annotations
@@ -24,7 +34,9 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.INIT_PRODUCER_ID
 
 _UNSET = -1
+"""The producer id and epoch that a producer sends if it has none yet."""
 _FIRST_WITH_FENCED = 4
+"""The first version whose clients understand PRODUCER_FENCED."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -48,6 +60,7 @@ def _authorize(broker: BrokerApi, request: Request) -> None:
         access.check(connection, WRITE_TRANSACTIONAL_ID, transactional_id)
         return
     permissions = access.permissions(connection)
+    # `permissions` is None for a client that no ACLs restrict.
     if permissions is not None and not permissions.may_any(WRITE_TOPIC):
         access.check(connection, IDEMPOTENT_WRITE)
 
@@ -69,6 +82,8 @@ async def _init_transactional(
     if not transactional_id:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the transactional id is empty")
     init = InitRequest(transactional_id, request.milliseconds("transaction_timeout", 0), previous)
+    # The shard cannot wait for a producer id, so one is allocated now if the shard may need it. `may_begin` allows a
+    # transactional id that the coordinator does not know yet.
     new_id = await broker.transactions.new_producer_id(transactional_id, may_begin=True)
     ticket = AwaitedTicket(producer_error)
     broker.transactions.run(

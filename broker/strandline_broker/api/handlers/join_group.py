@@ -6,6 +6,13 @@ The response is sent when the group's next generation is formed.
 Version notes: v1 rebalance timeout (KIP-62; v0 uses the session timeout), v4 MEMBER_ID_REQUIRED for members without an id
 (KIP-394), v5 static membership (KIP-345), v6 flexible, v7 protocol type in the response (KIP-559), v8 reason (KIP-800), v9
 skip assignment (KIP-814).
+
+A rebalance of a classic group has two steps. First, all members send JoinGroup. The coordinator collects them into a
+*generation*, the numbered set of current members, and chooses one as the leader. Then the leader distributes the partitions
+with SyncGroup.
+
+The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
+shard responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -48,10 +55,12 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         protocols=tuple((protocol.name, protocol.metadata) for protocol in body.protocols),
         group_instance_id=getattr(body, "group_instance_id", None),
         client_id=request.client_id or "",
+        # Kafka reports a host with a leading slash, as Java prints an address.
         client_host=f"/{request.connection.peer[0]}",
         reason=getattr(body, "reason", None),
         api_version=request.version,
     )
+    # The first function joins the group. The second checks beforehand that the broker's limits leave room for the member.
     broker.groups.run(
         join.group_id,
         ticket,

@@ -3,6 +3,12 @@
 Differences from Kafka: none known.
 
 Version notes: v0-2 name one member, v3 several, by id or by group instance id (KIP-345), v4 flexible, v5 reason (KIP-800).
+
+A consumer sends this request when it closes, so that its partitions are reassigned at once. An admin client sends it to
+remove static members, which do not leave by themselves.
+
+The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
+shard responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -18,6 +24,7 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.LEAVE_GROUP
 
 _FIRST_WITH_MEMBERS = 3
+"""The first version that has a list of members instead of one member id."""
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:

@@ -3,6 +3,9 @@
 Differences from Kafka: there are no loggers and no client metrics to list.
 
 Version notes: v0 lists client metrics only, v1 the requested resource types or all of them.
+
+An admin client sends this request to learn which names it can pass to DescribeConfigs. The response lists all topics, the
+live brokers, and the groups that have a configuration of their own.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if denial is not None:
         return {"error_code": denial.code, "config_resources": []}
     supported_types: set[int] = {ResourceType.CLIENT_METRICS} if request.version == 0 else set(ResourceType)
+    # An empty list requests every type that this version supports.
     requested_types = set(getattr(request.body, "resource_types", ())) or supported_types
     if not requested_types <= supported_types:
         return {"error_code": ErrorCode.UNSUPPORTED_VERSION, "config_resources": []}
@@ -41,6 +45,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _resource_names(broker: BrokerApi, kind: ResourceType, listener: str) -> Iterator[str]:
+    """Yield the names of the resources of one type. Loggers and client metrics have none."""
     view = broker.view
     if kind is ResourceType.TOPIC:
         yield from sorted(view.topics)

@@ -3,6 +3,10 @@
 Differences from Kafka: none known. Each broker lists the groups that it coordinates, so clients query every broker.
 
 Version notes: v3 flexible, v4 filter by state (KIP-518), v5 group type (KIP-848).
+
+A client with Describe on the cluster sees every group. Any other client sees only the groups that it may describe, and gets
+no error for the rest. The groups are collected from the broker's *shards*, each of which holds the groups of one partition
+of `__consumer_offsets`.
 """
 
 from __future__ import annotations
@@ -24,7 +28,11 @@ _ROW_BYTES = 32
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """List the groups that this broker coordinates."""
+    """List the groups that this broker coordinates.
+
+    The protocol has no paging. If the list would exceed `MAX_ANSWER_BYTES`, the request fails with POLICY_VIOLATION,
+    because a client would mistake a shortened list for a complete one.
+    """
     states = getattr(request.body, "states_filter", ())
     types = getattr(request.body, "types_filter", ())
     access, connection = broker.access, request.connection

@@ -8,9 +8,23 @@ Version notes: v2 isolation level, v4 leader epochs (KIP-320), v5 OFFSET_NOT_AVA
 before), v7 max timestamp (-3, KIP-734), v8 earliest local (-4, KIP-405), v9 latest tiered (-5, KIP-1005), v10
 timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
 
-On the inter-broker listener only, timestamps from `COUNT_FROM` down request a count of records, a skip or a jump
-(`coordinator.offset_queries`). A broker without counts responds with UNSUPPORTED_VERSION. Skips need format 7, and jumps 8.
-`COPY_SIZE` requests the size of a new replica there (`replica.copy_sizes`).
+A client sends this request to translate a time into an offset, for example to find out where to start reading. A negative
+timestamp is not a time, but selects a position such as the start or the end of the log. `handle` chooses one of four paths:
+
+| timestamps in the request | result for each partition | function |
+|---|---|---|
+| only positions, such as `LATEST` | an offset that is known in memory | `_immediate_row` |
+| a time, or `MAX_TIMESTAMP` | an offset that is found in the records | `_look_up_in_records` |
+| `COUNT_FROM` or lower | a count of records, a skip or a jump | `_count_records` |
+| `COPY_SIZE` | the bytes that a new replica must copy | `_measure_copies` |
+
+The last two are Strandline's own, and work only on the inter-broker listener. Group coordinators use the third to count the
+records that a consumer has missed. A *skip* is a range of offsets that was deleted before the consumer read it. A *jump* is
+the range of existing records that the consumer then passed over when it reset its position. `coordinator.offset_queries`
+defines the encoding, and `replica.copy_sizes` explains the fourth path. A broker that is too old for counts responds with
+UNSUPPORTED_VERSION. Skips need format 7, and jumps need format 8.
+
+An `OffsetAt` is the result for one partition: a timestamp, an offset and a leader epoch, each -1 if it does not apply.
 """
 
 from __future__ import annotations
@@ -40,6 +54,7 @@ EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
 
+# The first API version that allows each special timestamp.
 _MIN_VERSION = {
     LATEST: 1,
     EARLIEST: 1,
@@ -55,12 +70,12 @@ _CONSUMER = -1
 """The replica id of a client that is not a broker."""
 _DEFAULT_TIMEOUT_MS = 30_000
 """Timeout of bucket lookups for requests without one (Kafka's `remote.list.offsets.request.timeout.ms`)."""
-_LOOKUPS_IN_BUCKET = 16
+_MAX_CONCURRENT_LOOKUPS = 16
 """Most concurrent bucket lookups of one request."""
 _READ_COMMITTED = 1
 _NOT_FOUND: OffsetAt = (-1, -1, -1)
 
-# How often a request names each partition.
+# How often a request names each topic and partition index. A partition that is named twice gets INVALID_REQUEST.
 _Occurrences = Counter[tuple[str, int]]
 
 
@@ -84,7 +99,11 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
 
 
 async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Count records or find skips for a group coordinator, which may name a partition once per committed offset."""
+    """Count records, or find skips and jumps, for a group coordinator.
+
+    Several groups may have committed different offsets in one partition, so this request may name a partition more than
+    once. The result's `timestamp` field carries a count or an offset instead of a time.
+    """
     max_batches = batch_limit(sum(len(topic.partitions) for topic in request.body.topics))
     topics = []
     for topic in request.body.topics:
@@ -93,7 +112,8 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
             position, error = _NOT_FOUND, ErrorCode.NONE
             try:
                 partition = broker.partition(topic.name, part.partition_index)
-                # The range of the timestamp selects the query. Its distance from the range's start is the offset.
+                # The timestamp encodes both the query and its offset. For example, `COUNT_FROM - 42` counts the records
+                # from offset 42. The lowest range is tested first.
                 if part.timestamp <= JUMP_AFTER:
                     result = await partition.count_jump(JUMP_AFTER - part.timestamp, max_batches)
                 elif part.timestamp <= SKIP_FROM:
@@ -142,6 +162,7 @@ def latest_offset(partition: PartitionHandle) -> int:
 
 
 def _reads_records(timestamp: int) -> bool:
+    """Return whether a lookup must search the records, on the disk or in the bucket, and may therefore be slow."""
     return timestamp >= 0 or timestamp == MAX_TIMESTAMP
 
 
@@ -154,7 +175,7 @@ async def _look_up_in_records(
     """
     timeout_ms = request.milliseconds("timeout", _DEFAULT_TIMEOUT_MS)
     timeout_s = min(max(timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
-    bucket_semaphore = asyncio.Semaphore(_LOOKUPS_IN_BUCKET)
+    bucket_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
     topics = []
     async with asyncio.TaskGroup() as group:
         for topic in request.body.topics:
@@ -211,7 +232,9 @@ def _immediate_row(
     position, error = _NOT_FOUND, ErrorCode.NONE
     try:
         partition = _validated_partition(broker, request, topic, part, occurrences)
-        position = _look_up(partition, part.timestamp, _visible_end(partition, request, part.timestamp))
+        position = _resolve_position(
+            partition, part.timestamp, _visible_end(partition, request, part.timestamp)
+        )
     except KafkaError as rejection:
         error = rejection.code
     return _result_row(request, part, position, error)
@@ -243,7 +266,11 @@ def _result_row(request: Request, part: Any, position: OffsetAt, error: ErrorCod
 
 
 def _visible_end(partition: PartitionHandle, request: Request, timestamp: int) -> int:
-    """Return the first offset that is hidden from the requester. Raises KafkaError(OFFSET_NOT_AVAILABLE)."""
+    """Return the first offset that is hidden from the requester. Raises KafkaError(OFFSET_NOT_AVAILABLE).
+
+    A broker sees the whole log. A consumer sees the records below the high watermark, or with read committed only those
+    below the last stable offset, where the oldest open transaction begins.
+    """
     if request.body.replica_id != _CONSUMER and request.connection.listener.internal:
         return partition.log_end_offset
     if getattr(request.body, "isolation_level", 0) == _READ_COMMITTED:
@@ -254,7 +281,7 @@ def _visible_end(partition: PartitionHandle, request: Request, timestamp: int) -
     return partition.high_watermark
 
 
-def _look_up(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
+def _resolve_position(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
     """Resolve a special timestamp without reading records. `end` is the first offset that the requester may not see."""
     if timestamp == LATEST:
         _check_high_watermark(partition)
@@ -272,7 +299,12 @@ def _look_up(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
 
 
 def _check_high_watermark(partition: PartitionHandle) -> None:
-    """Raise OFFSET_NOT_AVAILABLE while a new leader's high watermark may be below what consumers have seen (KIP-207)."""
+    """Raise OFFSET_NOT_AVAILABLE while a new leader's high watermark may be below what consumers have seen (KIP-207).
+
+    A follower learns the high watermark with a delay. After its election, it could therefore report an end offset below one
+    that the previous leader has reported. The risk ends when the high watermark reaches the start of the new leader's
+    epoch.
+    """
     if partition.leader_epoch_start_offset > partition.high_watermark:
         raise KafkaError(
             ErrorCode.OFFSET_NOT_AVAILABLE, "the high watermark lags the start of the leader's epoch"

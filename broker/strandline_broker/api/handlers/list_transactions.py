@@ -4,6 +4,13 @@ Differences from Kafka: patterns support only `.`, `.*` and backslash escapes of
 expressions return INVALID_REGULAR_EXPRESSION, because backtracking could block the broker indefinitely.
 
 Version notes: v1 duration filter (KIP-994), v2 transactional id pattern (KIP-1152).
+
+Admin tools send this request to every broker, for example to find a transaction that has been open for too long. The client
+may filter by state, producer id, duration and a pattern for the transactional id.
+
+The pattern comes from the client, so it is never run as one regular expression. It is split at each `.*` into *parts* of a
+fixed length, which are searched from left to right without backtracking. For example, `orders-.*-eu.` has the parts
+`orders-` and `-eu.`. The first must match at the start of the id, and the last at its end.
 """
 
 from __future__ import annotations
@@ -23,6 +30,7 @@ KEY = ApiKey.LIST_TRANSACTIONS
 # One piece of a pattern: an escaped character, `.*`, or any other character.
 _TOKEN = re.compile(r"\\.|\.\*|.", re.DOTALL)
 _SPECIAL = frozenset("\\^$*+?{}[]|()")
+"""The operators of regular expressions that are not supported. A pattern must escape them to match them literally."""
 _STATES = frozenset(state.text for state in TransactionState)
 
 
@@ -84,5 +92,6 @@ def _matches(parts: list[re.Pattern[str]], name: str) -> bool:
     for part in parts[1:]:
         if match is None:
             return False
+        # The earliest match is always the best choice, because it leaves the most text for the remaining parts.
         match = part.search(name, match.end())
     return match is not None

@@ -10,12 +10,20 @@ Version notes: v0 requests all topics with an empty list, omits offline replicas
 always auto-create if the broker allows it; v6 LISTENER_NOT_FOUND; v8-10 cluster operations (KIP-430); v10 topic ids, v12
 lookup by id (KIP-516); v13 top-level error code (KIP-1102).
 
-This is a frame handler. Each topic's encoded bytes are cached until the topic or a broker changes, so one change does not
-re-encode ten thousand partitions. A request for many uncached partitions is finished in steps of the event loop.
+Every client sends this request to learn the brokers, the partitions of its topics and their leaders. After a failover, all
+clients ask at once, and a response can describe ten thousand partitions. The module has four parts:
 
-Topics are auto-created in the background, a limited number at a time. A Topic that the operator rejected returns
-INVALID_TOPIC_EXCEPTION until it is fixed, even if no Kafka client created it, because clients would retry
-LEADER_NOT_AVAILABLE forever.
+- `MetadataHandler` receives the request's bytes, and keeps the caches in step with the cluster view, which is this broker's
+  copy of the cluster's state.
+- `_Cache` keeps each topic's encoded bytes until that topic or a broker changes, so one change does not encode all topics
+  again.
+- `_ResponseBuilder` authorizes and encodes the topics of one request. Once it has met `_PARTITIONS_PER_STEP` uncached
+  partitions, it *defers* further uncached topics. A task encodes those in small steps, so that other requests are served in
+  between.
+- `AutoCreation` creates missing topics in the background, a limited number at a time.
+
+A topic is created by writing a Topic object, which the operator may reject. Such a topic returns INVALID_TOPIC_EXCEPTION
+until the object is fixed, even if no Kafka client created it, because clients would retry LEADER_NOT_AVAILABLE forever.
 
 Source: Apache Kafka 4.2, `KRaftMetadataCache.getPartitionMetadata`.
 """
@@ -85,25 +93,27 @@ _FIRST_BY_ID = 12
 # Most combinations of version, listener and flags. A broker has few listeners, so only abuse reaches this limit.
 _MAX_CACHES = 256
 # Most topics that one request may auto-create. The client retries the rest.
-_MAX_CREATIONS = 100
+_MAX_CREATIONS_PER_REQUEST = 100
 # Most partitions that are parsed and encoded in one step of the event loop.
 _PARTITIONS_PER_STEP = 250
-# A deferred request, which may run for seconds, shares each step with other periodic work.
+# Most partitions of deferred topics that are encoded in one step. The limit is lower, because such a request may run for
+# seconds and shares each step with periodic work.
 _DEFERRED_PER_STEP = 100
 
 # Most topics that are auto-created at the same time, and the time limit for each.
 _MAX_IN_FLIGHT = 100
-_TIMEOUT_S = 30.0
+_CREATION_TIMEOUT_S = 30.0
 # Most topics for which a rejection, or the time of the first attempt, is remembered.
-_MAX_REJECTED = 1_000
+_MAX_REMEMBERED_TOPICS = 1_000
 # Time for which a rejection is cached. The next request after that checks the Topic again.
 _REJECTION_TTL_S = 5.0
 # An auto-creation that takes longer counts as a failure.
 _OVERDUE_S = 10.0
 
 
-# After a failover every topic changes, but most partitions of a small cluster have one of a few states. A large cluster
-# replaces all entries with each request, so a larger cache would lengthen the pauses of the garbage collector.
+# After a failover, every topic must be encoded again. In a small cluster most partitions have one of a few states, so this
+# cache saves most of that work. A large cluster has so many states that each request replaces all entries. A larger cache
+# would then only lengthen the pauses of the garbage collector.
 @lru_cache(maxsize=512)
 def _describe_state(
     state: PartitionState,
@@ -112,9 +122,10 @@ def _describe_state(
     stale: frozenset[int],
     version: int,
 ) -> MetadataPartition:
-    """Describe a partition that has this state, as if it were partition 0.
+    """Describe a partition that has this state. The index is always 0, so that partitions can share the result.
 
-    `live` holds the ids of the live brokers, and `reachable` those that also have the client's listener.
+    `live` holds the ids of the live brokers, and `reachable` those that also have the client's listener. `stale` holds the
+    brokers that have stopped renewing their Leases.
     """
     replicas: Sequence[int] = state.replicas
     isr: Sequence[int] = state.isr_ids
@@ -138,7 +149,11 @@ def _describe_state(
 
 
 def is_enabled(broker: BrokerApi) -> bool:
-    """Return whether topic auto-creation is enabled."""
+    """Return whether topic auto-creation is enabled.
+
+    An explicit setting in the cluster's configuration decides. Without one, both the cluster's state and this broker's
+    configuration must allow it.
+    """
     view = broker.view
     cluster_config = view.cluster.config if view.cluster is not None else {}
     if AUTO_CREATE_TOPICS in cluster_config:
@@ -149,12 +164,18 @@ def is_enabled(broker: BrokerApi) -> bool:
 
 
 class AutoCreation:
-    """Auto-creates topics in the background. Repeated requests for a topic share one attempt."""
+    """Auto-creates topics in the background. Repeated requests for a topic share one attempt.
+
+    Metadata does not wait for a creation. It returns LEADER_NOT_AVAILABLE, and the client asks again until the topic
+    exists. If the creation is rejected, the rejection is remembered, so that the client's next request learns of it.
+    """
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
+        # The running creations by topic name. Their plans count against the partition capacity until the topics appear.
         self._in_flight: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
-        # Expiry of each cached rejection in loop time, oldest first.
+        # The rejected topics, oldest first, with the loop time after which each is checked again. An expired entry still
+        # causes INVALID_TOPIC_EXCEPTION until that check has ended.
         self._rejected_until: dict[str, float] = {}
         # The remaining partition capacity, and the version of the cluster view from which it was computed.
         self._capacity: PartitionCapacity | None = None
@@ -186,7 +207,7 @@ class AutoCreation:
         task = asyncio.get_running_loop().create_task(self._create(plan, actor), name=f"auto-create {name}")
         self._in_flight[name] = task, plan
         self._first_attempt_at.setdefault(name, asyncio.get_running_loop().time())
-        if len(self._first_attempt_at) > _MAX_REJECTED:
+        if len(self._first_attempt_at) > _MAX_REMEMBERED_TOPICS:
             del self._first_attempt_at[next(iter(self._first_attempt_at))]
         task.add_done_callback(lambda _: self._in_flight.pop(name, None))
         return code
@@ -219,7 +240,7 @@ class AutoCreation:
         if not was_rejected:
             logger.warning("topic %s cannot be served: %s", plan.name, rejection)
         if rejection.code is not ErrorCode.REQUEST_TIMED_OUT:
-            while len(self._rejected_until) >= _MAX_REJECTED:
+            while len(self._rejected_until) >= _MAX_REMEMBERED_TOPICS:
                 del self._rejected_until[next(iter(self._rejected_until))]
             self._rejected_until[plan.name] = asyncio.get_running_loop().time() + _REJECTION_TTL_S
 
@@ -227,7 +248,7 @@ class AutoCreation:
         """Create a topic, and return the error if that fails."""
         code = None  # remains None in the audit record if the attempt is cancelled
         try:
-            await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _TIMEOUT_S)
+            await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _CREATION_TIMEOUT_S)
             code = ErrorCode.NONE
         except KafkaError as rejection:
             code = rejection.code
@@ -276,11 +297,16 @@ class _Cache:
     def __init__(self, view: ClusterView, listener: str, own_id: int, stale: frozenset[int]) -> None:
         """See `offline_replicas` for `stale`."""
         self.brokers = [MetadataBroker(*address) for address in live_brokers(view, listener, own_id)]
+        """The brokers that the response lists, with their addresses on the client's listener."""
         self.controller_id = controller_id(view, listener, own_id, stale)
         self.live = live_ids(view, own_id)
+        """The ids of all live brokers, including those that lack the client's listener."""
         self.reachable = frozenset(broker.node_id for broker in self.brokers)
+        """The ids of `brokers`. A leader that is not among them is reported as unavailable."""
         self.stale = stale
-        # By topic name, then by the authorized operations field.
+        """The ids of the brokers that have stopped renewing their Leases."""
+        # The encoded topics by name. A topic includes the operations that the client may perform on it, so there is one
+        # encoding for each value of that field.
         self.topics: dict[str, dict[int, bytes]] = {}
         # The complete "all topics" response for unrestricted clients.
         self.everything: bytes | None = None
@@ -301,10 +327,10 @@ class _Cache:
 
 
 class MetadataHandler:
-    """Responds from cached bytes."""
+    """Handles the Metadata requests of all connections, from cached bytes where possible."""
 
     def __init__(self, broker: BrokerApi, errors: ErrorCounts | None = None) -> None:
-        """`errors` counts the errors of whole topics. Those of partitions have conditions of their own."""
+        """`errors` is the metric for errors of whole topics. Problems of single partitions are reported as conditions."""
         self._broker = broker
         self._errors: ErrorCounts = Counter() if errors is None else errors
         self._auto_creation = AutoCreation(broker)
@@ -313,15 +339,16 @@ class MetadataHandler:
         self._view_version = -1
         self._stale: frozenset[int] = frozenset()
         # The requests with deferred topics. Each mutes its connection, so the connection limit also limits them.
-        self._finishing: set[asyncio.Task[None]] = set()
+        self._deferred_tasks: set[asyncio.Task[None]] = set()
         # Lets one request at a time encode its deferred topics.
-        self._encoding = asyncio.Lock()
+        self._encoding_lock = asyncio.Lock()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
         builder = _ResponseBuilder(self._broker, header.api_version, connection, request)
         cache = self._cache(builder)
+        # All clients that request every topic, and that no ACLs restrict, get the same bytes except for the correlation id.
         is_everything = request.topics is None and builder.permissions is None
         if is_everything and cache.everything is not None:
             return with_correlation_id(cache.everything, header.correlation_id)
@@ -338,8 +365,8 @@ class MetadataHandler:
             pending = Pending(mute=True)
             finish = self._finish(builder, cache, entries, header.correlation_id, pending)
             task = asyncio.get_running_loop().create_task(finish, name="metadata")
-            self._finishing.add(task)
-            task.add_done_callback(self._finishing.discard)
+            self._deferred_tasks.add(task)
+            task.add_done_callback(self._deferred_tasks.discard)
             return pending
         response = builder.encode(cache, topics)
         if is_everything:
@@ -356,7 +383,7 @@ class MetadataHandler:
     ) -> None:
         """Encode the deferred topics of a request and respond. Requests take turns, so later ones find a full cache."""
         try:
-            async with self._encoding:
+            async with self._encoding_lock:
                 await asyncio.sleep(0)  # so that a queue of requests is not served in one step
                 topics = []
                 for entry in entries:
@@ -392,9 +419,11 @@ class MetadataHandler:
         if changes is None:
             self._caches.clear()
             return
-        # An election changes the brokers only if it fences a stale one.
+        # A change of a PartitionSet, such as an election, leaves the list of brokers alone, unless it fences a stale
+        # broker. Any other change may affect that list.
         if self._stale or any(change.kind != PARTITION_SET for change in changes):
-            # Most changes of a Lease only update its broker's reports, and a large cluster has many.
+            # Most changes of a Lease only update its broker's reports, and a large cluster has many of them. A cache is
+            # therefore dropped only if its brokers really differ.
             view, own_id = self._broker.view, self._broker.config.broker_id
             for key, cache in list(self._caches.items()):
                 _, listener, _, _ = key
@@ -407,7 +436,7 @@ class MetadataHandler:
     def close(self) -> None:
         """Stop waiting for topics that are being created, and drop unfinished responses."""
         self._auto_creation.close()
-        for task in self._finishing:
+        for task in self._deferred_tasks:
             task.cancel()
 
 
@@ -466,7 +495,11 @@ class _ResponseBuilder:
         return self.permissions is None or self.permissions.may(DESCRIBE_TOPIC, name)
 
     def topic(self, cache: _Cache, name: str) -> _Entry:
-        """Return the bytes of a topic that exists, or defer it if this request has already encoded enough."""
+        """Return the bytes of a topic that exists, from the cache if possible.
+
+        If encoding the topic would take this request beyond `_PARTITIONS_PER_STEP`, the result is a `_Deferred` instead,
+        which the caller passes to `encode_deferred` later.
+        """
         allowed = self._operations(name)
         encoded = cache.topics.get(name, {}).get(allowed)
         if encoded is not None:
@@ -498,6 +531,8 @@ class _ResponseBuilder:
             # The description is shared between partitions, so it lacks the index.
             error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
             yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))
+        # The state of these partitions is lost. They are listed without a leader, so that the topic does not seem to
+        # shrink.
         for index in omitted_partitions(self.broker.view, topic):
             lost = MetadataPartition(ErrorCode.LEADER_NOT_AVAILABLE, index, NO_LEADER, UNKNOWN_EPOCH, (), ())
             yield encode_partition(self.version, lost)
@@ -564,7 +599,7 @@ class _ResponseBuilder:
             if rejection is not None:
                 return rejection.code
         self._creations_tried += 1
-        if self._creations_tried > _MAX_CREATIONS:
+        if self._creations_tried > _MAX_CREATIONS_PER_REQUEST:
             return ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
         return auto_creation.start(name, self.connection.actor)
 

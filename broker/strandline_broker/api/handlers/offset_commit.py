@@ -6,6 +6,13 @@ that epoch (KIP-1251). The response is sent when the offsets are durable. In a m
 
 Version notes: v2-4 retention time, v5 without it (KIP-211), v6 leader epochs (KIP-320), v7 static membership, v8 flexible,
 v9 GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-848), v10 topic ids instead of names.
+
+A consumer sends this request to store how far it has read, so that its group can resume there. The handler rejects the
+partitions that do not exist or that the client may not read, and passes the rest to the group coordinator. The rejected
+partitions are then merged into the coordinator's response, so the client gets a result for each.
+
+The coordinator's state is divided into *shards*, one for each partition of `__consumer_offsets`. The group's shard responds
+through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -47,6 +54,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
 
     ticket = PendingGroupRequest(request, error_response, groups.merge_topics(rejected))
     if not topics:
+        # Nothing is left to commit. The ticket adds the rejected partitions to this empty response.
         ticket.respond({"topics": []})
     else:
         broker.groups.run(
@@ -75,6 +83,7 @@ def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommi
     accepted: list[TopicCommit] = []
     rejected: list[groups.Row] = []
     for topic in request.body.topics:
+        # From v10 on, a request names topics by id. The name is None if no topic has that id.
         name = groups.name_of(view, topic)
         topic_view = view.topic_by_name(name) if name is not None else None
         # Store the topic id in every request version, so that a recreated topic does not inherit the offset.

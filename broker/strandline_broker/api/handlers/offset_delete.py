@@ -1,6 +1,12 @@
 """OffsetDelete (key 47), version 0 (KIP-496).
 
 Differences from Kafka: none known.
+
+An admin client sends this request to remove the offsets of topics that a group no longer reads. The handler rejects the
+partitions that do not exist or that the client may not read, and passes the rest to the group coordinator. The rejected
+partitions are then merged into the coordinator's response, so the client gets a result for each.
+
+The coordinator responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -48,17 +54,19 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             rejected.append(groups.rejected_topic(topic, topic.name, rows))
     add_rejected = groups.merge_topics(rejected)
 
-    def finish(body: Mapping[str, Any]) -> Mapping[str, Any]:
+    def complete_response(body: Mapping[str, Any]) -> Mapping[str, Any]:
         # As in Kafka, a response with a top-level error has no partition errors.
         has_group_error = body["error_code"] is not ErrorCode.NONE
         merged = body
         if add_rejected is not None and not has_group_error:
             merged = add_rejected(body)
+        # The merged entries may have a topic id, for which this response has no field.
         topics = [{"name": topic["name"], "partitions": topic["partitions"]} for topic in merged["topics"]]
         return {**merged, "topics": topics}
 
-    ticket = PendingGroupRequest(request, requests.delete_offsets_error, finish)
+    ticket = PendingGroupRequest(request, requests.delete_offsets_error, complete_response)
     if rejected and not accepted:
+        # Nothing is left to delete. The ticket adds the rejected partitions to this empty response.
         ticket.respond({"error_code": ErrorCode.NONE, "topics": []})
         return ticket
     delete = DeleteOffsetsRequest(request.body.group_id, tuple(accepted))

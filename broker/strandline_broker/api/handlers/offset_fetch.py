@@ -5,6 +5,13 @@ clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write.
 
 Version notes: v2 all topics (null) and a top-level error code, v5 leader epochs, v6 flexible, v7 require stable (KIP-447),
 v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
+
+A consumer sends this request to learn where to resume, and admin tools send it to compute lag. The offsets are read from
+the coordinator's memory. An offset is *unstable* while a commit that would replace it is unfinished, for example in an open
+transaction. With `require_stable`, the client retries instead of resuming at such an offset.
+
+`_group_row` builds the result of one group in the layout of the newest version. For a request before v8, which names only
+one group, `handle` converts that result to the older layout.
 """
 
 from __future__ import annotations
@@ -33,8 +40,9 @@ Row = dict[str, Any]
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the committed offsets of one or more groups."""
     body = request.body
-    stable = getattr(body, "require_stable", False)
+    require_stable = getattr(body, "require_stable", False)
     if request.version >= _FIRST_WITH_GROUPS:
+        # If the request names a group twice, only its first entry is served.
         groups: dict[str, Any] = {}
         for group in body.groups:
             groups.setdefault(group.group_id, group)
@@ -42,11 +50,11 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             request,
             "groups",
             groups.values(),
-            describe=lambda group: _group_row(broker, request, group, stable=stable),
+            describe=lambda group: _group_row(broker, request, group, require_stable=require_stable),
             error_row=lambda group, error: _group_error(group.group_id, error),
             build_response=lambda rows: {"groups": rows},
         )
-    group = _group_row(broker, request, body, stable=stable)
+    group = _group_row(broker, request, body, require_stable=require_stable)
     if request.version < _FIRST_WITH_ERROR and group["error_code"] is not ErrorCode.NONE:
         # Without a top-level error code, every partition gets the error.
         code = group["error_code"]
@@ -59,7 +67,7 @@ def _without_id(topic: Row) -> Row:
     return {"name": topic["name"], "partitions": topic["partitions"]}
 
 
-def _group_row(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> Mapping[str, Any]:
+def _group_row(broker: BrokerApi, request: Request, group: Any, *, require_stable: bool) -> Mapping[str, Any]:
     """Return the offsets of one group. Before v8, the request's body takes the place of `group`."""
     rejection = broker.access.denial(request.connection, DESCRIBE_GROUP, group.group_id)
     if rejection is not None:
@@ -70,7 +78,7 @@ def _group_row(broker: BrokerApi, request: Request, group: Any, *, stable: bool)
         topics=None if group.topics is None else requested,
         member_id=getattr(group, "member_id", None),
         member_epoch=getattr(group, "member_epoch", -1),
-        require_stable=stable,
+        require_stable=require_stable,
     )
     try:
         fetched = broker.groups.shard(fetch.group_id).fetch_offsets(fetch)
@@ -78,6 +86,8 @@ def _group_row(broker: BrokerApi, request: Request, group: Any, *, stable: bool)
         return _group_error(fetch.group_id, error)
     topics = list(fetched["topics"])
     if group.topics is None:
+        # The client requested all topics without naming any. Those that it may not describe are omitted silently, because
+        # an error row would reveal their names.
         connection = request.connection
         topics = [topic for topic in topics if broker.access.may(connection, DESCRIBE_TOPIC, topic["name"])]
     if request.version >= _FIRST_WITH_TOPIC_IDS:
@@ -115,7 +125,10 @@ def _group_error(group_id: str, error: KafkaError) -> Mapping[str, Any]:
 
 
 def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
-    """Add the missing topic ids to the coordinator's result, and omit deleted topics that have no id."""
+    """Give each topic of the coordinator's result an id, because v10 identifies topics by id only.
+
+    A topic without an id gets that of the current topic with its name. If there is none, the topic is omitted.
+    """
     rows_with_ids = []
     for topic in topics:
         topic_id = topic["topic_id"]
@@ -129,6 +142,7 @@ def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
 
 
 def _error_row(topic: Any, name: str, code: ErrorCode) -> Row:
+    """Return a topic's entry in which every requested partition has the error `code` and no offset."""
     rows = [
         {
             "partition_index": index,

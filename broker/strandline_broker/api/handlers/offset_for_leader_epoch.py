@@ -5,6 +5,10 @@ without noticing. Kafka returns an undefined epoch, which makes a consumer that 
 truncation. Followers do not use this API; they detect divergence through Fetch.
 
 Version notes: v3 replica id (ignored), v4 flexible.
+
+A consumer sends this request after a change of leader, to check that the records it has read still exist. It names the
+leader epoch of its last record, and the leader returns the offset at which that epoch ends in its own log. If the consumer
+has read up to offset 120 and the epoch ends at 100, the log was truncated and the consumer must go back.
 """
 
 from __future__ import annotations
@@ -30,12 +34,19 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _row(broker: BrokerApi, request: Request, topic: str, requested: Any) -> dict[str, Any]:
+    """Return the result for one partition.
+
+    The request has two epochs. `current_leader_epoch` is the epoch in which the client believes this broker to lead, and
+    `leader_epoch` is the epoch whose end the client wants to know.
+    """
     epoch, end_offset, error = -1, -1, ErrorCode.NONE
     try:
+        # As in Kafka, ClusterAction on the cluster replaces Describe on each topic.
         if not broker.access.may(request.connection, CLUSTER_ACTION):
             broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
         partition = broker.partition(topic, requested.partition, requested.current_leader_epoch)
         if requested.leader_epoch > partition.leader_epoch:
+            # The client has read records of a later leader, so this broker has been replaced without noticing.
             raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH)
         epoch, end_offset = partition.epoch_end_offset(requested.leader_epoch)
     except KafkaError as rejection:

@@ -21,17 +21,30 @@ When the disk fills with data that cannot be deleted yet, producers are throttle
 (`replica.disk_pressure`). Writes to internal topics bypass this handler. Producers over their quota are also throttled
 (`api.client_quotas`).
 
-A *burst* is the set of frames from one socket read. Each frame *stages* its batches: it validates them, checks their
-sequences and assigns offsets in place. At the end of the burst, each affected partition is written with one system call. A
-write is acknowledged immediately (page cache) or when the flusher reports its sync.
+This module appends the batches of producers to the partitions that this broker leads. To save system calls, it writes the
+batches of several requests together. A *burst* is the set of requests that one read from a socket delivers.
 
-A task stages three kinds of batches later: those whose records must be validated in a thread, those of a request that has
-taken a whole turn (`net.turns`), and the first batch of a transaction in a partition, which must be verified with the
-coordinator. The connection is muted until they are written, which preserves the order of its batches.
+1. `ProduceHandler.handle` *stages* the batches of each request. It validates them, checks their sequence numbers and
+   assigns their offsets in place, but writes nothing yet.
+2. `ProduceHandler.end_of_burst` writes the staged batches of each partition with one system call.
+3. Each partition reports to the request's `ProduceOperation` when its batch may be acknowledged. That is at once, or after
+   a sync or replication if the request needs them. The operation responds after the last report.
 
-While the deferred batches fill `MAX_LATE_BYTES`, a request that would add to them is held before any of its batches is
-staged. Its connection pauses, and its frame stays in the network layer's request memory. A rejection would lose or reorder
-records. Transactions may fill only half of the limit, so an unavailable coordinator holds no other producer.
+Three kinds of batches cannot be staged at once, and are *deferred* to a task:
+
+- a batch whose records must be validated in a thread;
+- the remaining batches of a request that has used up its *turn*, the time for which one connection may occupy the event
+  loop (`net.turns`);
+- the first batch of a transaction in a partition. The coordinator must *verify* that the partition belongs to the
+  transaction, because otherwise no marker would ever end the transaction there.
+
+The connection is *muted* until the deferred batches are written. No further request of it is handled meanwhile, which
+preserves the order of its batches.
+
+Deferred batches are copies, and `MAX_LATE_BYTES` limits their memory. At that limit, a request that would defer a batch is
+*held* before any of its batches is staged. Its bytes stay in the network layer, which passes them to `handle` again when
+the connection resumes. A rejection would lose or reorder records instead. Transactions may fill only half of the limit, so
+that an unavailable coordinator does not block other producers.
 
 `ProduceHandler.handle` runs for every request and batch, so it inlines the common case instead of calling helpers.
 """
@@ -119,7 +132,8 @@ _VALID_ACKS = frozenset((-1, 0, 1))
 _unpack_producer = struct.Struct(">qhi").unpack_from
 """Reads the producer id, the producer epoch and the base sequence from a batch header."""
 _NO_ROW = new_result(-1)
-"""The result that is passed to `partition_done` when the burst or the task of a request ends. It has no error."""
+"""A result without an error. It is passed to `partition_done` when a burst or a task ends, which has no row."""
+# The coordinator's errors that mean that it cannot verify a transaction yet. See `_transaction_error`.
 _RETRIABLE_ERRORS = frozenset(
     (
         ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -136,7 +150,11 @@ invalid_batches = Counter({code.name: 0 for code in sorted(_INVALID_BATCH_ERRORS
 
 
 class ProduceOperation(Pending):
-    """One produce request, from staging until its response."""
+    """One produce request, from staging until its response.
+
+    The partitions of a request finish at different times. Each fills in its *row*, its entry in the response, and calls
+    `partition_done`. The response is sent when `unsettled` reaches zero.
+    """
 
     __slots__ = (
         "_errors",
@@ -175,7 +193,9 @@ class ProduceOperation(Pending):
         """The addresses of the leaders that rejected rows refer the client to (KIP-951)."""
         self.partitions: list[Partition] = []
         """The partitions in which a batch was staged."""
-        # Unfinished partitions plus one, so that the request cannot complete while it is still being staged.
+        # The number of calls of `partition_done` that are still due. There is one for each batch, one for the end of the
+        # burst, and one for the task if batches are deferred. The last two keep the request from responding while some of
+        # its batches have not been staged.
         self.unsettled = 1
 
     def partition_done(self, row: ProduceResult) -> None:
@@ -187,7 +207,7 @@ class ProduceOperation(Pending):
             self._respond()
 
     def wait_in(self, waiting: dict[ProduceOperation, None]) -> None:
-        """Register this operation in `waiting`, which is checked for timeouts."""
+        """Add this request to the handler's set of requests that can time out. It removes itself when it responds."""
         self._waiting = waiting
         waiting[self] = None
 
@@ -214,7 +234,7 @@ class ProduceOperation(Pending):
 
 
 class _DeferredBatch:
-    """A batch that is staged after its burst."""
+    """A batch that a task stages after its burst, with the results of the checks that it had to wait for."""
 
     __slots__ = ("batch", "config", "error", "key", "partition", "row", "validated", "verification")
 
@@ -275,14 +295,16 @@ class ProduceHandler:
         self._pressure = pressure
         self._held = held
         # The connection and the size of the current burst. Tracked only under disk pressure or a produce quota.
-        self._paced: Connection | None = None
-        self._paced_bytes = 0
-        # The partitions with staged batches, and the requests, of the current burst.
+        self._burst_connection: Connection | None = None
+        self._burst_bytes = 0
+        # The partitions in which the current burst has staged batches, and the requests of that burst. `end_of_burst`
+        # empties both lists.
         self._dirty: list[Partition] = []
         self._burst_operations: list[ProduceOperation] = []
         # An ordered set of the requests that were unfinished at the end of their burst. `expire` times them out.
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
+        # The size of all deferred batches, which `MAX_LATE_BYTES` limits.
         self._deferred_bytes = 0
         # The part of `_deferred_bytes` that belongs to transactions.
         self._transactional_bytes = 0
@@ -296,10 +318,12 @@ class ProduceHandler:
         acks, topic_errors = request.acks, _NO_ERRORS
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
         transactional = request.transactional_id is not None
+        # The usual request has no transaction and writes to topics that were authorized before, so it skips the full check.
         may_write = not self._access.is_on or self._access.has_cached_write_access(connection, request.topics)
         if not may_write or transactional or acks not in _VALID_ACKS:
             topic_errors = self._topic_errors(connection, request)
-        not_led = self._not_led(request.topics, topic_errors)
+        not_led = self._partitions_not_led(request.topics, topic_errors)
+        # A client can learn of an election before this broker does. If this broker is about to lead, the request waits.
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
         now, now_ms = self._clock.monotonic(), self._clock.now_ms()
@@ -310,7 +334,8 @@ class ProduceHandler:
             elif self._hold_if_deferring(connection, request, header.api_version, topic_errors):
                 return HOLD
             else:
-                # There is no memory to defer batches, and the request is known to be short.
+                # There is no memory to defer batches, but `_would_defer` has found that the request needs neither a thread
+                # nor the coordinator, and is quick. Lift the time limit, so that it cannot cause a deferral either.
                 turn_end = inf
         operation = ProduceOperation(
             header.api_version, header.correlation_id, acks, now + timeout_s, self.errors
@@ -320,8 +345,8 @@ class ProduceHandler:
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
             if self._quotas.on_produce and self._quotas.holds(connection, Limit.PRODUCE):
                 return HOLD
-            self._paced = connection
-            self._paced_bytes += len(frame)
+            self._burst_connection = connection
+            self._burst_bytes += len(frame)
         for key, parts in request.topics:
             rows: list[ProduceResult] = []
             operation.topics.append((key, rows))
@@ -391,7 +416,11 @@ class ProduceHandler:
     def _would_defer(
         self, request: ProduceRequest, version: int, topic_errors: Container[str | bytes]
     ) -> bool:
-        """Validate a request without staging it. Return whether it needs the thread, a coordinator or several turns."""
+        """Return whether staging a request would defer a batch, without staging anything.
+
+        A request can be held only before its first batch is staged, so this trial validates copies of the batches. It is
+        needed only while there is no memory for deferred batches.
+        """
         turn_end = self._clock.monotonic() + LONE_TURN_S
         transactional = request.transactional_id is not None
         for key, parts in request.topics:
@@ -468,12 +497,13 @@ class ProduceHandler:
             self._deferred_tasks.add(task)
             task.add_done_callback(self._deferred_tasks.discard)
         elif operation.acks == 0:
+            # The producer expects no response, so the operation is not tracked any further.
             operation.unsettled = 0
             return None
         self._burst_operations.append(operation)
         return operation
 
-    def _not_led(
+    def _partitions_not_led(
         self,
         topics: Sequence[tuple[str | bytes, Sequence[tuple[int, object]]]],
         topic_errors: Mapping[str | bytes, KafkaError],
@@ -501,7 +531,11 @@ class ProduceHandler:
         config: LogConfig | None,
         verification: Verification | None,
     ) -> None:
-        """Copy a batch to a request's `deferred`."""
+        """Append a copy of a batch to `deferred`, and count its memory until `_release_memory` is called.
+
+        The copy is needed because `records` points into the request's buffer, which the network layer reuses. `config` and
+        `verification` are explained in `_DeferredBatch`.
+        """
         self._deferred_bytes += len(records)
         if verification is not None:
             self._transactional_bytes += len(records)
@@ -686,7 +720,7 @@ class ProduceHandler:
                 needs_sync = partition.commit()
                 if needs_sync:
                     partition.log.sync_soon()
-        throttle_ms = self._throttle() if self._paced is not None else 0
+        throttle_ms = self._throttle() if self._burst_connection is not None else 0
         if self._burst_operations:
             operations = self._burst_operations
             self._burst_operations = []
@@ -709,7 +743,10 @@ class ProduceHandler:
                     self.failures.produce_failed(partition, ErrorCode(row.error_code))
 
     def record_waiting(self) -> None:
-        """Record the partitions on which requests wait now. A request that hangs may have no error for minutes."""
+        """Report to `failures` the partitions whose batches are waiting for a sync or for replication.
+
+        A request that hangs may get no error for minutes, so errors alone would reveal a stalled partition too late.
+        """
         partitions: dict[Partition, None] = {}
         for operation in self._waiting:
             partitions.update(dict.fromkeys(operation.partitions))
@@ -719,8 +756,8 @@ class ProduceHandler:
 
     def _throttle(self) -> int:
         """Throttle the burst's connection for disk pressure or its quota, and return the delay in milliseconds."""
-        connection, byte_count = self._paced, self._paced_bytes
-        self._paced, self._paced_bytes = None, 0
+        connection, byte_count = self._burst_connection, self._burst_bytes
+        self._burst_connection, self._burst_bytes = None, 0
         assert connection is not None, "called only for a tracked burst"
         pause_s = self._pressure.pause_s(byte_count, self._clock.monotonic())
         if self._quotas.on_produce:
@@ -742,7 +779,11 @@ class ProduceHandler:
 
 
 def _verify(partition: Partition, records: memoryview, version: int) -> Verification | None:
-    """Return the verification of a transactional batch, or None for any other batch. Raises KafkaError."""
+    """Check a batch against the partition's own state of its transaction. Raises KafkaError.
+
+    The result is None if the batch is not transactional, and `IS_OPEN` if its transaction is already open in this
+    partition. Any other result means that the coordinator must confirm the transaction before the batch is staged.
+    """
     if len(records) < HEADER_SIZE:
         return None  # validation rejects the batch
     attributes_low_byte = records[ATTRIBUTES_OFFSET + 1]

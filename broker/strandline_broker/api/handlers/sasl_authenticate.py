@@ -5,8 +5,11 @@ gets SASL_AUTHENTICATION_FAILED, before the connection is closed. Kafka only clo
 
 Version notes: v1 session lifetime (KIP-368), v2 flexible.
 
-This is a frame handler, because the request comes from unauthenticated clients and its secrets should be copied as little
-as possible.
+After SaslHandshake has selected a mechanism, the client sends each message of that mechanism, a *token*, in one of these
+requests. The connection's `SaslGate` keeps the state of the exchange and checks the tokens.
+
+The handler decodes the request's bytes itself instead of using the general decoder, because the request comes from
+unauthenticated clients and its secrets should be copied as little as possible.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class SaslAuthenticateHandler:
         version = header.api_version
         token = decode_sasl_authenticate(frame, header.body_offset, version)
         gate: SaslGate | None = connection.context
+        # A connection without a gate has no authentication to perform, so a token is out of place.
         if gate is None:
             return encode_sasl_authenticate_response(
                 version, header.correlation_id, ErrorCode.ILLEGAL_SASL_STATE, _ALREADY_AUTHENTICATED, b"", 0

@@ -6,6 +6,16 @@ wait five seconds for the coordinator regardless of its maximum wait. Records th
 available; Kafka locks them and omits them from the response. See also ShareAcknowledge.
 
 Version notes: v2 acquire mode (KIP-1206) and renewals (KIP-1222).
+
+A member of a share group sends this request to *acquire* records, which locks them for that member for a limited time. The
+same request may acknowledge records that the member acquired earlier. This module validates the request and finds the
+member's session (`api.share_delivery.sessions`). `ShareOperation` does the rest.
+
+| session epoch | effect on the session |
+|---|---|
+| `INITIAL_EPOCH` | opens a session with the request's partitions |
+| positive | adds and removes partitions, and binds the session to this connection |
+| `FINAL_EPOCH` | closes the session after the acknowledgements have been applied |
 """
 
 from __future__ import annotations
@@ -44,6 +54,7 @@ def _open_or_resume_session(
 ) -> ShareSession:
     """Validate a request, and return its session with the request's partitions applied. Raises KafkaError."""
     group_id, member_id = service.admit(connection, request)
+    # A renewal extends the locks of records that the member is still processing. It must not fetch at the same time.
     has_fetch_limits = request.max_bytes or request.min_bytes or request.max_records or request.max_wait_ms
     if request.is_renewal and has_fetch_limits:
         raise KafkaError(
@@ -53,6 +64,7 @@ def _open_or_resume_session(
     if request.acquire_mode > RECORD_LIMIT_MODE:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown acquire mode {request.acquire_mode}.")
     if request.session_epoch == INITIAL_EPOCH:
+        # Each partition maps to its acknowledgements, which must all be empty here.
         if any(request.partitions.values()):
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, "A request that opens a share session cannot acknowledge."

@@ -3,6 +3,12 @@
 Differences from Kafka: the heartbeat interval is short while subscribed partitions are being initialized, so that the
 member receives them sooner. Partitions that are added to a topic start at their first record, whatever
 `share.auto.offset.reset` is. The assignor balances all topics that have the same subscribers together.
+
+This one request manages the membership of a share group. A member joins with epoch 0, leaves with epoch -1, and otherwise
+repeats its current epoch. The coordinator assigns the partitions and returns them in the response.
+
+The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
+shard responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -27,6 +33,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         member_id=body.member_id,
         member_epoch=body.member_epoch,
         rack_id=body.rack_id,
+        # None means that the subscription has not changed since the last heartbeat.
         topic_names=None if topic_names is None else frozenset(topic_names),
         client_id=request.client_id or "",
         client_host=f"/{connection.peer[0]}",
@@ -47,6 +54,8 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         lambda shard, now_ms: shard.share_heartbeat(ticket, heartbeat, now_ms),
         lambda limits, shard: limits.reserve_share_member(shard, heartbeat),
     )
+    # A share consumer cannot use the id of a consumer group. librdkafka hides that error message, so the broker logs it.
     broker.groups.share_lifecycle.warn_if_consumer_group(heartbeat.group_id, heartbeat.client_host)
+    # The heartbeat may have subscribed to partitions that must be initialized. Start the group's background task if so.
     broker.groups.share_lifecycle.resume(heartbeat.group_id)
     return ticket

@@ -3,6 +3,12 @@
 Differences from Kafka: none known. The response is sent when the leader's assignment is committed.
 
 Version notes: v3 static membership (KIP-345), v4 flexible, v5 requires the protocol type and name (KIP-559).
+
+This is the second step of a classic group's rebalance, after JoinGroup. Every member sends the request, but only the member
+that was chosen as the leader includes the assignments. The others wait for them.
+
+The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
+shard responds through a *ticket*, the pending response that `handle` returns.
 """
 
 from __future__ import annotations
@@ -21,7 +27,7 @@ _FIRST_WITH_PROTOCOL = 5
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Store the group leader's assignment, and respond to each member with its share."""
+    """Store the group leader's assignments, and respond to each member with its own assignment."""
     body = request.body
     ticket = PendingGroupRequest(request, requests.sync_error)
     sync = SyncRequest(

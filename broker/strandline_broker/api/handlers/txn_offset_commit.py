@@ -4,6 +4,14 @@ Differences from Kafka: those of OffsetCommit for older member epochs (KIP-1251)
 
 Version notes: v2 leader epochs, v3 flexible, member id and generation (KIP-447), v4 TRANSACTION_ABORTABLE, v5 adds the
 group's partition to the transaction implicitly (KIP-890).
+
+A transactional producer sends this request to the group coordinator, so that the offsets it has consumed are committed
+together with the records it has produced. The handler takes three steps:
+
+1. It rejects the partitions that do not exist or that the client may not read.
+2. It *verifies* with the transaction coordinator that the group's partition of `__consumer_offsets` belongs to the
+   transaction. Otherwise no marker would ever commit or abort the offsets, and the transaction would hang.
+3. It lets the group coordinator write the offsets, and merges the partitions of step 1 into the response.
 """
 
 from __future__ import annotations
@@ -28,7 +36,8 @@ KEY = ApiKey.TXN_OFFSET_COMMIT
 
 _FIRST_WITH_ABORTABLE = 4
 _FIRST_WITH_IMPLICIT_ADD = 5
-# Errors of the transaction coordinator that clients would attribute to the group coordinator.
+# A client would attribute these errors of the transaction coordinator to the group coordinator, to which it sent the
+# request. They are reported as COORDINATOR_LOAD_IN_PROGRESS, after which the client simply retries.
 _TXN_COORDINATOR_ERRORS = (
     ErrorCode.NOT_COORDINATOR,
     ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -86,7 +95,11 @@ async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) ->
 
 
 async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) -> Verification:
-    """Verify that the group's partition is in the transaction, adding it from v5 on. Raises KafkaError."""
+    """Verify that the group's partition is in the transaction, adding it from v5 on. Raises KafkaError.
+
+    The caller passes the result along with the write, as proof of the check. `IS_OPEN` means that the transaction has
+    already written to this partition, so the transaction coordinator did not have to be asked.
+    """
     group_id, version = request.body.group_id, request.version
     adds_partition = version >= _FIRST_WITH_IMPLICIT_ADD
     partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
@@ -101,6 +114,7 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
             request.body.transactional_id, *producer, (partition,), add=adds_partition
         )
 
+    # The producer's previous transaction may still be completing, in which case the check is repeated.
     codes = await retry_while_concurrent(verify)
     code = codes[partition]
     if code in _TXN_COORDINATOR_ERRORS:

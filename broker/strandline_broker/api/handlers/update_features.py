@@ -4,6 +4,10 @@ Differences from Kafka: each feature has the highest level that all brokers supp
 the levels that are already in effect. Scripts that enable a feature therefore work unchanged.
 
 Version notes: v1 upgrade type and validation only, v2 has no result for each feature.
+
+In Kafka, an administrator sends this request after an upgrade to enable a *feature*, such as a newer transaction protocol,
+by raising its level. Strandline raises the levels by itself, so this handler never changes anything. It only confirms a
+level that is in effect, or explains why another cannot be set.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, ALTER_CLUSTER)
         current = features(broker.view)
         for name, update in updates.items():
-            problem = _problem(current, update)
+            problem = _rejection_reason(current, update)
             if problem is not None:
                 raise KafkaError(
                     ErrorCode.INVALID_UPDATE_VERSION,
@@ -44,8 +48,9 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     return {**success, "results": [{"feature": name, **success} for name in updates]}
 
 
-def _problem(current: Features, update: Any) -> str | None:
+def _rejection_reason(current: Features, update: Any) -> str | None:
     """Return why an update is rejected, or None if it names the level that is in effect."""
+    # `supported` has the range of levels that this broker implements, and `finalized` has the levels in effect.
     max_levels = {name: level for name, _, level in current.supported}
     level = dict(current.finalized).get(update.feature, 0)
     requested_level = update.max_version_level

@@ -7,6 +7,9 @@ Version notes: v2 transaction version, which determines how a marker's epoch is 
 
 Transaction coordinators send this request to partition leaders. Administrators also send it to abort a hanging transaction
 (`kafka-transactions abort`).
+
+A *marker* is a control record that commits or aborts a producer's open transaction in one partition. Consumers with read
+committed cannot read past the start of a transaction until its marker is written.
 """
 
 from __future__ import annotations
@@ -28,7 +31,11 @@ KEY = ApiKey.WRITE_TXN_MARKERS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """End transactions in partitions that this broker leads."""
+    """End transactions in partitions that this broker leads.
+
+    The first loop starts every write and builds the response with a row for each partition. Each write reports its outcome
+    through a ticket. The second loop awaits the tickets and fills in the rows.
+    """
     error = _request_error(broker, request)
     rows = []
     pending_writes = []
@@ -62,7 +69,11 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _request_error(broker: BrokerApi, request: Request) -> KafkaError | None:
-    """Return the error for all partitions, or None. A client needs Alter or ClusterAction on the cluster."""
+    """Return the error that rejects every partition of the request, or None if the markers may be written.
+
+    Brokers on the inter-broker listener are always allowed. A client needs Alter or ClusterAction on the cluster, and the
+    cluster must allow administration through the Kafka protocol.
+    """
     access, connection = broker.access, request.connection
     if connection.listener.internal:
         return None

@@ -9,6 +9,13 @@ something that it waits for has happened.
 A fetch acquires records only after its own acknowledgements are committed, for two reasons. The acknowledgements make room
 among the records in flight, and no lock duration is used up while the response waits for the share coordinator.
 
+A *share partition* is one group's delivery state for one partition. A `SharePartitionLeader` manages it on the partition's
+leader, and is called `leader` in this module. The share coordinator, which may be another broker, stores that state. A
+share partition delivers nothing until it has loaded its state from the coordinator, and only while it has a *lease*, a
+period for which a recent write to the coordinator allows it to deliver.
+
+A *row* is one partition's entry in the response. It has separate errors for the acknowledgements and for the fetch.
+
 Source: Apache Kafka 4.2, `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
 """
 
@@ -45,16 +52,26 @@ if TYPE_CHECKING:
     Encoder = Callable[[int, int, ShareResponse], Response]
 
 RECORD_LIMIT_MODE: Final = 1
+"""The acquire mode in which `max_records` is a strict limit, even in the middle of a batch (KIP-1206)."""
 LOAD_WAIT_S: Final = 5.0
 """How long a fetch waits for the share coordinator, if its own maximum wait is shorter."""
 MAX_WAITING_ROWS: Final = 200_000
-"""Most acknowledgement results in all waiting requests. A further request does not wait for its confirmations."""
+"""Most rows that all waiting requests may hold together, which limits their memory.
+
+A request that would exceed it responds at once, and reports its uncommitted acknowledgements as timed out.
+"""
 _UNCONFIRMED: Final = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The acknowledgements are not committed yet.")
+"""The result of acknowledgements until the share coordinator commits them. An early response reports it."""
 _NONE_DENIED: Final[Mapping[TopicKey, KafkaError]] = {}
 
 
 class ShareOperation(Pending):
-    """A request that may wait. It mutes its connection until it has responded."""
+    """One share request, which may have to wait for the share coordinator or for records.
+
+    The handler calls either `run` or `reject`, once. Afterwards, three events call `retry`: the last acknowledgement is
+    committed, a watched share partition changes, or the timer fires. No further request of the connection is handled until
+    this one has responded.
+    """
 
     def __init__(
         self,
@@ -77,20 +94,22 @@ class ShareOperation(Pending):
 
         # `run` sets these four. A rejected request has no session.
         self._session: ShareSession
-        self._request_count = 0
-        """The session's request count when this request arrived. If the count has risen, this request is outdated."""
+        self._session_revision = 0
+        """The session's `revision` when this request arrived. If that has risen, this request is outdated."""
         self._lock_duration_ms = 0
         self._is_committed_only = False
 
         self._results: dict[TopicIdPartition, PartitionResult] = {}
-        self._unconfirmed = 0
+        self._unconfirmed_count = 0
         """The number of partitions whose acknowledgements the share coordinator has not committed yet."""
         self._has_new_error = False
         """Whether a partition has a fetch error that the member does not know yet. That ends the wait."""
 
         self._is_parked = False
+        """Whether the handler has returned without a response. A response must then be sent through `complete_now`."""
         self._is_finished = False
-        self._is_overdue = False
+        """Whether the request has responded or was abandoned. Later calls of `retry` do nothing."""
+        self._has_timer_fired = False
         """Whether the timer has fired."""
         self._may_wait_for_load = True
         """Whether `LOAD_WAIT_S` has yet to pass."""
@@ -103,7 +122,7 @@ class ShareOperation(Pending):
     def run(self, session: ShareSession) -> Response | Pending:
         """Apply the request's acknowledgements, then fetch. Return the response, or this operation if it waits."""
         env = self._service.env
-        self._session, self._request_count = session, session.request_count
+        self._session, self._session_revision = session, session.revision
         self._is_committed_only = env.reads_committed(session.group_id)
         self._lock_duration_ms = env.lock_duration_ms(session.group_id)
         self._acknowledge()
@@ -114,7 +133,7 @@ class ShareOperation(Pending):
                 "share_waiting_rows", f"waiting share requests have {self._service.waiting_rows} results"
             )
             self._finish()
-        elif not self._unconfirmed:
+        elif not self._unconfirmed_count:
             self.retry()
         return self._response_or_park()
 
@@ -135,7 +154,7 @@ class ShareOperation(Pending):
         """Return the response if it is ready. Otherwise register this request as waiting, and return it."""
         if self.response is not None:
             return self.response
-        # A waiting request keeps no memory for what it has applied.
+        # The acknowledgements and the changes of the session have been applied, so free their memory before the wait.
         self._request = self._request._replace(partitions={}, forgotten=())
         self._is_parked, self._waiting_rows = True, len(self._results)
         self._service.waiting_rows += self._waiting_rows
@@ -182,14 +201,14 @@ class ShareOperation(Pending):
                 awaits_commit = leader.acknowledge(session.member_id, batches, renewed_deadline, confirm)
                 if awaits_commit:
                     row.acknowledge_error = _UNCONFIRMED  # until `_on_confirmed` replaces it
-                    self._unconfirmed += 1
+                    self._unconfirmed_count += 1
             except KafkaError as error:
                 row.acknowledge_error = error.with_traceback(None)
 
     def _on_confirmed(self, row: PartitionResult, error: KafkaError | None) -> None:
         row.acknowledge_error = error
-        self._unconfirmed -= 1
-        if not self._unconfirmed:
+        self._unconfirmed_count -= 1
+        if not self._unconfirmed_count:
             self.retry()
 
     # -- fetching ------------------------------------------------------------------------------------------------------
@@ -208,26 +227,36 @@ class ShareOperation(Pending):
         except Exception as error:
             if not self._is_parked:
                 raise
-            # The caller also serves other requests. Closing the connection releases what this one has acquired.
+            # A parked request is woken by code that also serves other requests, so the exception must not propagate.
+            # Closing the connection releases the records that this request has acquired.
             self._stop_waiting()
             self._connection.fail(error)
 
     def _fetch(self) -> None:
-        """Try to acquire records, and then either respond or wait."""
+        """Try to acquire records, and then either respond or wait.
+
+        The first case that applies decides:
+
+        1. Records were acquired. The request responds with them.
+        2. There is a new error, or no partition to wait for. The request responds.
+        3. The maximum wait has not passed. The request waits.
+        4. A partition waits for the share coordinator. The request waits until `LOAD_WAIT_S` after its arrival.
+        5. The request responds without records, and reports the partitions that are unavailable.
+        """
         session, access = self._session, self._service.access
-        is_outdated = session.request_count != self._request_count
+        is_outdated = session.revision != self._session_revision
         if not self._wants_records or is_outdated:
             self._finish()
             return
         if access.is_on and not access.may(self._connection, READ_GROUP, session.group_id):
             self._finish()  # the permission was revoked while the request waited
             return
-        leaders = self._attach()
+        leaders = self._attach_partitions()
         now = self._loop.time()
-        is_due = self._is_overdue or now >= self._deadline or self._has_new_error
+        is_due = self._has_timer_fired or now >= self._deadline or self._has_new_error
         byte_count, awaits_coordinator = self._acquire(leaders, now, ignore_min_bytes=is_due)
         if byte_count:
-            throttle_ms = self._charge(leaders, byte_count)
+            throttle_ms = self._charge_or_withdraw(leaders, byte_count)
             self._finish(throttle_ms)
         elif self._has_new_error or not leaders:
             self._finish()
@@ -239,8 +268,12 @@ class ShareOperation(Pending):
             self._report_unavailable(leaders)
             self._finish()
 
-    def _attach(self) -> dict[TopicIdPartition, SharePartitionLeader]:
-        """Return the session's share partitions, and set the errors of the partitions that have none."""
+    def _attach_partitions(self) -> dict[TopicIdPartition, SharePartitionLeader]:
+        """Return the share partition for each partition of the session, and attach the session to it where needed.
+
+        A partition that cannot be served, for example because this broker no longer leads it, is omitted and gets an error
+        in its row.
+        """
         session, results = self._session, self._results
         denied = self._denied_topics(session.partitions)
         leaders = {}
@@ -326,9 +359,10 @@ class ShareOperation(Pending):
         return byte_count, awaits_coordinator
 
     def _has_bytes(self, leaders: Collection[SharePartitionLeader], wanted: int) -> bool:
-        """Estimate whether the partitions have `wanted` bytes.
+        """Estimate whether the partitions have `wanted` bytes to deliver, to decide whether `min_bytes` is reached.
 
-        Records before the active segment suffice, as in Kafka's `DelayedShareFetch.isMinBytesSatisfied`.
+        Only the active segment is measured. A partition whose next record is in an older segment counts as having enough,
+        as in Kafka's `DelayedShareFetch.isMinBytesSatisfied`.
         """
         committed = self._is_committed_only
         available = 0
@@ -348,7 +382,9 @@ class ShareOperation(Pending):
                 return True  # the acquisition reports the error, or waits for the disk
         return available >= wanted
 
-    def _charge(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], byte_count: int) -> int:
+    def _charge_or_withdraw(
+        self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], byte_count: int
+    ) -> int:
         """Charge the records to the client's quota, or withdraw them if they exceed it. Return the throttle time."""
         quotas = self._service.quotas
         is_admitted, throttle_ms = True, 0
@@ -400,7 +436,7 @@ class ShareOperation(Pending):
 
     def _time_out(self, until: float) -> None:
         # A timer may fire slightly early, so the flags decide instead of the clock.
-        self._timer, self._is_overdue = None, True
+        self._timer, self._has_timer_fired = None, True
         self._may_wait_for_load = until < self._arrived_at + LOAD_WAIT_S
         self.retry()
 
@@ -453,6 +489,7 @@ class ShareOperation(Pending):
 
 
 def _reject_renewals(batches: Sequence[AcknowledgementBatch]) -> None:
+    """Raise KafkaError if any acknowledgement renews a lock. It is called for groups that do not allow renewals."""
     if any(AcknowledgeType.RENEW in types for _, _, types in batches):
         raise KafkaError(
             ErrorCode.INVALID_RECORD_STATE,

@@ -1,4 +1,14 @@
-"""The parts that ShareFetch and ShareAcknowledge share: the broker's sessions, share partitions and request checks."""
+"""Holds the state that the handlers of ShareFetch and ShareAcknowledge have in common.
+
+In a share group, several members read the same partition, and the broker locks each record for one member at a time. Each
+broker has one `ShareDelivery`, which holds three things for that purpose:
+
+- the *sessions*, which remember the partitions that each member fetches from this broker;
+- the *share partitions*, which track for one group and one partition which records are available, locked or done;
+- the requests that are waiting, so that they can be abandoned when their connections close.
+
+A handler calls `admit`, finds the member's session, and passes it to a `ShareOperation`, which serves the request.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +43,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _MAX_MEMBER_ID_LENGTH: Final = 36
+"""The length of a UUID in its usual text form. Clients generate their own member ids."""
 
 
 class ShareDelivery:
@@ -47,6 +58,7 @@ class ShareDelivery:
         producer: BrokerProducer,
     ) -> None:
         self.errors: ErrorCounts = Counter()
+        """Metric: the errors that were returned, by API and error code."""
         self.access = broker.access
         self.quotas = broker.quotas
         self.replicas = replicas
@@ -76,11 +88,16 @@ class ShareDelivery:
         self._stop_listening = broker.view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
+        """Apply changed group settings to the share partitions that are already loaded."""
         if change.kind in GROUP_CONFIG_KINDS and change.substantial:
             self.partitions.apply_group_configs()
 
     def admit(self, connection: Connection, request: ShareRequest) -> tuple[str, str]:
-        """Return the group id and member id of a request that may be served. Raises KafkaError."""
+        """Make the checks that apply to every share request, and return its group id and member id.
+
+        Raises KafkaError if a broker is too old for share groups, an id is invalid, or the client may not read the group.
+        Permissions on topics are checked later, for each partition.
+        """
         if not share_version(self.env.view):
             raise KafkaError(
                 ErrorCode.UNSUPPORTED_VERSION, "Share groups require that all brokers are upgraded."

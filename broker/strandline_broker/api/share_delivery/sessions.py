@@ -1,13 +1,24 @@
 """Share sessions: the partitions that a member fetches from this broker, and the order of its requests.
 
-A ShareFetch with epoch 0 opens a session, and each later request has the next epoch. The session ends with epoch -1 or with
-its connection, which releases the member's records and counts their deliveries. A member that forgets a partition or opens
-its session again keeps its locks. Unlike fetch sessions, share sessions are never evicted. Only the principal that opened a
-session may use or replace it, because member ids are no secret. Kafka does not check this.
+A member of a share group has one *session* with each broker from which it fetches. The session remembers the member's
+partitions, so that a request names only the changes. It also tells the broker when the member is gone, so that the records
+that the member has locked can be delivered to others.
 
-The member always learns that its session has ended: it ended the session itself, its request got an error, or the
-connection on which it fetches was closed. A session therefore follows its fetches to another connection, but not its
-ShareAcknowledge requests. In Kafka, a session stays with the connection that opened it.
+Each request carries a session *epoch*. A ShareFetch with epoch 0 opens a session, and the following requests count 1, 2, 3
+and so on. The member's locks depend on how it stops using a partition:
+
+| event | the member's locked records |
+|---|---|
+| a request has epoch -1, or the connection closes | are released, and the delivery counts as an attempt |
+| the member removes the partition from its session | stay locked |
+| the member replaces its session by sending epoch 0 again | stay locked |
+
+A member must always learn that its session has ended, because it would otherwise rely on locks that it has lost. A session
+is therefore bound to the connection on which the member last fetched, whose closing the member notices. A ShareFetch on
+another connection moves the session there, but a ShareAcknowledge does not. In Kafka, a session stays with the connection
+that opened it. Unlike fetch sessions, share sessions are never evicted.
+
+Only the principal that opened a session may use or replace it, because member ids are no secret. Kafka does not check this.
 
 Source: Apache Kafka 4.2, `SharePartitionManager`, `ShareSessionCache`.
 """
@@ -34,14 +45,17 @@ FINAL_EPOCH: Final = -1
 MAX_SESSION_PARTITIONS: Final = 500_000
 """Most partitions in all share sessions together."""
 MAX_PARTITIONS_PER_SESSION: Final = 20_000
-"""Every fetch examines all partitions of its session, including those that do not exist."""
+"""Most partitions in one session. It limits the work of a fetch, which examines even partitions that do not exist."""
 MAX_SESSIONS_PER_CONNECTION: Final = 8
 """A client has one session on a connection. The limit keeps one connection from using up the sessions of the broker."""
 _MAX_EPOCH: Final = (1 << 31) - 1
 
 
 class SessionPartition:
-    """A partition of a session."""
+    """Links one partition of a session to its *share partition*, the object that delivers its records to the group.
+
+    The entry starts without a link. A fetch attaches it, and attaches it again if the share partition was replaced.
+    """
 
     __slots__ = ("leader", "number", "reported")
 
@@ -49,7 +63,7 @@ class SessionPartition:
         self.leader: SharePartitionLeader | None = None
         """The share partition that delivers the records, or None while the session is not attached to one."""
         self.number = 0
-        """The number that `leader` gave this session when it was attached."""
+        """The number that `leader` gave this session, by which it knows whether the session may get records yet."""
         self.reported: ErrorCode | None = None
         """The fetch error that the member last received for this partition."""
 
@@ -63,12 +77,18 @@ class SessionPartition:
         self.number = leader.add_session()
         self.leader = leader
 
-    def detach(self, releasing_member_id: str | None = None) -> int:
-        """Stop using the share partition. Release the records of the given member, and return their number."""
+    def detach(self) -> None:
+        """Stop using the share partition. The member keeps its locks until it acknowledges the records or they expire."""
+        leader, self.leader = self.leader, None
+        if leader is not None:
+            leader.remove_session(None)
+
+    def detach_and_release(self, member_id: str) -> int:
+        """Stop using the share partition, unlock the member's records, and return how many there were."""
         leader, self.leader = self.leader, None
         if leader is None:
             return 0
-        return leader.remove_session(releasing_member_id)
+        return leader.remove_session(member_id)
 
 
 class ShareSession:
@@ -81,7 +101,7 @@ class ShareSession:
         "next_epoch",
         "partitions",
         "principal",
-        "request_count",
+        "revision",
     )
 
     def __init__(self, group_id: str, member_id: str, connection: Connection) -> None:
@@ -91,8 +111,12 @@ class ShareSession:
         self.principal = connection.principal
         self.next_epoch = INITIAL_EPOCH + 1
         self.partitions: OrderedDict[TopicIdPartition, SessionPartition] = OrderedDict()
-        self.request_count = 0
-        """Rises with each request and when the session ends. Only the latest request may acquire records."""
+        self.revision = 0
+        """A number that rises with each request, and when the session ends.
+
+        A waiting fetch compares it with the value at its arrival. If it has risen, the fetch is outdated and must not
+        acquire records, because the member may no longer read its response.
+        """
 
 
 class ShareSessions:
@@ -104,7 +128,9 @@ class ShareSessions:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         """By group id and member id."""
         self._by_connection: dict[Connection, dict[ShareSession, None]] = {}
+        """The sessions that end when each connection closes, as an ordered set."""
         self._partition_count = 0
+        """The partitions of all sessions together, which `MAX_SESSION_PARTITIONS` limits."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -113,7 +139,7 @@ class ShareSessions:
         self, group_id: str, member_id: str, connection: Connection, names: Collection[TopicIdPartition]
     ) -> ShareSession:
         """Open a session in place of the member's earlier one. Raises KafkaError."""
-        former = self._find(group_id, member_id, connection)
+        former = self._find_for_connection(group_id, member_id, connection)
         if former is not None:
             self._remove(former, "the member opened a new one", release=False)
         if len(self._sessions) >= self._max_sessions:
@@ -128,10 +154,14 @@ class ShareSessions:
         return session
 
     def resume(self, group_id: str, member_id: str, connection: Connection, epoch: int) -> ShareSession:
-        """Return the session for a request after the first. Raises KafkaError."""
+        """Return the session for a request after the first, and advance its epoch.
+
+        Any fetch that still waits in this session becomes outdated. Raises KafkaError if there is no session, or if `epoch`
+        is neither the next one nor `FINAL_EPOCH`.
+        """
         if epoch == INITIAL_EPOCH:
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "Only ShareFetch opens a share session.")
-        session = self._find(group_id, member_id, connection)
+        session = self._find_for_connection(group_id, member_id, connection)
         if session is None:
             text = f"share group {quoted(group_id)}: member {quoted(member_id)} uses a session that does not exist"
             self._log.log(logging.INFO, "session-not-found", f"{text}, on {connection}")
@@ -142,7 +172,7 @@ class ShareSessions:
                 f"Expected epoch {session.next_epoch}, but got {epoch}.",
             )
         session.next_epoch = session.next_epoch % _MAX_EPOCH + 1  # wraps to 1, because 0 opens a session
-        session.request_count += 1
+        session.revision += 1
         return session
 
     def move(self, session: ShareSession, connection: Connection) -> None:
@@ -152,8 +182,14 @@ class ShareSessions:
             session.connection = connection
             self._by_connection.setdefault(connection, {})[session] = None
 
-    def _find(self, group_id: str, member_id: str, connection: Connection) -> ShareSession | None:
-        """Return a member's session, if any. Raises KafkaError unless the connection may hold that session."""
+    def _find_for_connection(
+        self, group_id: str, member_id: str, connection: Connection
+    ) -> ShareSession | None:
+        """Return a member's session, or None, after checking that this connection may use or open it.
+
+        Raises KafkaError if the session belongs to another principal, or if it would take the connection beyond
+        `MAX_SESSIONS_PER_CONNECTION`.
+        """
         session = self._sessions.get((group_id, member_id))
         if session is not None and session.principal != connection.principal:
             raise KafkaError(
@@ -209,13 +245,15 @@ class ShareSessions:
         """End a session. Unless `release` is set, the member keeps its locks on records."""
         del self._sessions[session.group_id, session.member_id]
         self._unbind(session)
-        session.request_count += 1
+        session.revision += 1
         self._partition_count -= len(session.partitions)
         member_id = session.member_id
-        releasing_member_id = member_id if release else None
         released = 0
         for entry in session.partitions.values():
-            released += entry.detach(releasing_member_id)
+            if release:
+                released += entry.detach_and_release(member_id)
+            else:
+                entry.detach()
         session.partitions.clear()
         text = f"share group {quoted(session.group_id)}: the session of member {quoted(member_id)} ends, because {reason}"
         self._log.log(logging.INFO, "session-end", f"{text}; {released} records are released")
