@@ -100,8 +100,8 @@ def _stagger(directory: str) -> float:
 class HiddenTime:
     """The newest record timestamp in a segment that the batch headers do not show.
 
-    A batch header should have the largest timestamp of its records, but a stored header may understate it. Retention
-    would then delete records too early, so `log.record_times` reads the records in a thread and stores its result here.
+    A batch header should have the largest timestamp of its records, but some producers do not fill it in. Retention
+    could then delete records too early, so `log.record_times` reads the records in a thread and stores its result here.
     """
 
     __slots__ = ("is_queued", "known_bytes", "newest_ms")
@@ -228,6 +228,7 @@ class Segment:
         """The size up to which the segment needs no roll. 0 makes every append call `should_roll`."""
         self._unchecked_entries = 0
         self.bytes_since_index = 0
+        """The bytes appended since the last index entry. Beyond `index.interval.bytes`, the next batch gets an entry."""
         self.first_timestamp: int | None = None
         """The timestamp from which a roll by age is measured, or None until `load_first_timestamp` has read it."""
         self._max_timestamp: int | None = None
@@ -409,7 +410,11 @@ class Segment:
             return True
 
     def _confirms(self, timestamp: int, offset: int) -> bool:
-        """Return False if an intact batch contradicts the last entry of the time index, on which retention relies."""
+        """Return whether the last entry of the time index, `(timestamp, offset)`, can be trusted.
+
+        Retention deletes the segment by that timestamp, so the entry is compared with the header of the batch at
+        `offset`. If that batch is damaged, it proves nothing against the index, and the result is True.
+        """
         try:
             position = self._search(offset)
             if position >= self.size:
@@ -516,7 +521,7 @@ class Segment:
     def max_timestamp(self) -> int:
         """The largest timestamp in the segment, -1 for none."""
         if self._max_timestamp is None:
-            # Read first: loading may rebuild, which sets both.
+            # Using `time_index` may rebuild the indexes, which sets both fields itself. Hence the second test.
             timestamp, offset = self.time_index.last_entry
             if self._max_timestamp is None:
                 self._max_timestamp, self._max_timestamp_offset = timestamp, offset
@@ -548,7 +553,7 @@ class Segment:
         return self.first_timestamp
 
     def update_roll_limits(self) -> None:
-        """Set `roll_timestamp`, above which a batch's timestamp may require a new segment."""
+        """Recompute `roll_timestamp` and `safe_size`, the limits within which an append may skip `should_roll`."""
         first_timestamp = self.load_first_timestamp() if self.size else NO_TIMESTAMP
         if first_timestamp >= 0:
             self.roll_timestamp = first_timestamp + self.config.roll_ms - self._jitter_ms
@@ -641,6 +646,7 @@ class Segment:
         last_offset = self.next_offset - 1
         is_time_known = self.hidden_time.known_bytes == position
         for data, _, last_offset, timestamp, size in batches:
+            # A header without its largest timestamp leaves the segment's age unknown (see `HiddenTime`).
             # The first condition rules out nearly all batches without decoding their headers.
             if (
                 not 0 <= _unpack_timestamp(data, BASE_TIMESTAMP_OFFSET)[0] <= timestamp

@@ -384,11 +384,16 @@ class LeaseKeeper:
 
 
 class Pulse:
-    """Distinguishes a busy event loop from a hung one.
+    """Lets another thread distinguish a busy event loop from a hung one.
 
-    A loop that runs a scheduled probe is healthy. A loop that does not, but uses CPU time, is busy with a long computation,
-    which is tolerated for `max_busy_s`. A loop that uses no CPU time is blocked, for example on a hung disk, and cannot
-    serve clients. All times are seconds on one monotonic clock.
+    The other thread calls `probe` regularly. A *probe* is a callback that is scheduled on the loop and only notes that
+    it has run. Together with the CPU time of the loop's thread, it shows one of three states:
+
+    - *Healthy*: the loop runs its probes.
+    - *Busy*: the probe waits, but the loop uses CPU time for a long computation. That is tolerated for `max_busy_s`.
+    - *Hung*: the loop uses no CPU time. It is blocked, for example on a hung disk, and cannot serve clients.
+
+    All times are seconds on one monotonic clock.
     """
 
     def __init__(
@@ -473,10 +478,11 @@ class LeaseThread:
             logger.exception("the lease thread failed; a busy event loop may now let the lease expire")
 
     async def _run(self, keeper: LeaseKeeper, pulse: Pulse) -> None:
+        """Watch the keeper and renew in its place when it is late, until the thread is stopped or the Lease is lost."""
         self._loop = asyncio.get_running_loop()
         self._running = asyncio.current_task()
         interval_s = keeper.renew_interval_s
-        repeated_at = float("-inf")
+        thread_renewed_at = float("-inf")
         is_hung = False
         store: ClusterStore | None = None
         try:
@@ -485,7 +491,7 @@ class LeaseThread:
                 now = self._loop.time()
                 pulse.probe(now)
                 keeper_late_at = keeper.renewed_at + (1 + _LATE_FRACTION) * interval_s
-                due_at = max(keeper_late_at, repeated_at + interval_s)
+                due_at = max(keeper_late_at, thread_renewed_at + interval_s)
                 if not keeper.lease.uid or now < due_at:
                     continue  # the Lease is not acquired yet, or needs no renewal
                 was_hung = is_hung
@@ -498,9 +504,9 @@ class LeaseThread:
                     continue
                 if store is None:
                     store = await self._open_store()
-                is_settled = await _try_renewal(keeper, store)
-                if is_settled:
-                    repeated_at = now
+                needs_no_retry = await _try_renewal(keeper, store)
+                if needs_no_retry:
+                    thread_renewed_at = now
         finally:
             if store is not None:
                 await store.close()

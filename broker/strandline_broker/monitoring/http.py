@@ -228,9 +228,11 @@ class HttpServer:
                 del self._awaiting_request[handler]
 
     async def _show_session(self, _: web.Request) -> web.Response:
+        """Tell the web front end that it is talking to a broker, and not to `strandline console`."""
         return web.json_response({"server": "broker", "views": []}, headers=_RESPONSE_HEADERS)
 
     async def _show_overview(self, request: web.Request) -> web.Response:
+        """Respond with the overview, compressed if the client accepts that, or with 304 if the client has it already."""
         overview = await self._overviews.get()
         headers = {**_RESPONSE_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{overview.tag}"'}
         if any(etag.value == overview.tag for etag in request.if_none_match or ()):
@@ -269,6 +271,7 @@ class HttpServer:
         return web.Response(text="ready\n")
 
     async def _find_reasons(self) -> list[str]:
+        """Return the first `_MAX_REASONS` reasons why the broker is not ready. An empty list means that it is ready."""
         reasons: list[str] = []
         async for reason in self._not_ready():
             if len(reasons) == _MAX_REASONS:
@@ -306,6 +309,8 @@ class HttpServer:
         return web.Response(body=await self._metrics_body.get(), headers={"Content-Type": _PROMETHEUS_TEXT})
 
     async def _render(self) -> bytes:
+        """Return the body of `/metrics`. The values are copied on the event loop, and a thread formats them."""
+        # A failure to compute the lag must not fail the scrape, so the lag metrics are then left out.
         lags = None
         try:
             lags = await self._lags.get()

@@ -1146,7 +1146,11 @@ class TopicTotals:
     unsynced_records: int = 0
 
     def add(self, partition: Partition, view: ClusterCache | None = None) -> None:
-        """Count one more partition. `view` may know a leader that a broker with a failing disk cannot follow."""
+        """Add a partition to the totals.
+
+        A broker with a failing disk may be unable to follow a leader that exists. A partition without a known leader
+        therefore counts as offline only if `view`, the broker's cache of the cluster store, shows no leader either.
+        """
         log = partition.log
         self.partitions += 1
         if partition.leadership is not None:
@@ -1192,13 +1196,16 @@ class Snapshot:
     """The values of one scrape, in output order."""
 
     broker: list[_Reading]
+    """The metrics of the broker as a whole, including its disk, its network service and its cleaner."""
     view: ClusterCache
+    """The broker's cache of the cluster store, for `TopicTotals.add`. It is not exported."""
     topics: dict[str, TopicTotals] = field(default_factory=dict)
     bucket: list[_Reading] = field(default_factory=list)
     tiers: dict[str, TopicTier] | None = None
     """By topic; None for a broker without a bucket."""
     keeper: list[_Reading] = field(default_factory=list)
     groups: list[_Reading] = field(default_factory=list)
+    """The consumer lag metrics. The list stays empty unless `add_lags` is called."""
 
     def add_lags(self, lags: Lags) -> None:
         """Add the consumer lag metrics."""
