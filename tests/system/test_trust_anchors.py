@@ -12,7 +12,7 @@ import pytest
 from tests.harness.net import idle_clock
 from tests.harness.net.certificates import Authority
 
-from strandline_broker.authentication.token_issuer import _trust
+from strandline_broker.authentication.token_issuer import _tls_context_trusting
 from strandline_broker.net.tls import TlsConfig, server_context
 from strandline_cluster.kubernetes_access import _tls_context
 from strandline_tiered.stores.object_store import ObjectStoreError
@@ -76,7 +76,7 @@ def test_kubernetes_api(issued, is_trusted: bool, tmp_path: Path) -> None:
 
 def test_token_issuer(issued, is_trusted: bool) -> None:
     ca_file, leaf = issued
-    assert idle_clock.run(is_served(leaf, _trust(str(ca_file)))) == is_trusted
+    assert idle_clock.run(is_served(leaf, _tls_context_trusting(str(ca_file)))) == is_trusted
 
 
 def test_bucket(issued, is_trusted: bool, monkeypatch: pytest.MonkeyPatch) -> None:

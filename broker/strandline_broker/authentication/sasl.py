@@ -1,5 +1,10 @@
 """SASL authentication of clients: the users, a thread pool for key derivation, and the connection guards.
 
+A broker with SASL listeners has one `SaslService`. The service gives each new connection a *guard*, which makes the
+client authenticate before the broker serves its requests. Passwords are checked against the `UserDirectory`, and
+OAUTHBEARER tokens against the keys of the `TokenIssuer`. Checking a password can require a deliberately slow key
+derivation, so that work runs in a thread pool and not on the event loop.
+
 Users come from two sources. If both define a name, the cluster's user takes precedence.
 
 - The *users file* is reloaded when it changes, and an invalid version is ignored. `security.users` describes its format.
@@ -49,9 +54,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 USERS_CHECK_INTERVAL_S = 2.0
+# The most threads that derive keys from passwords, however many CPUs the machine has.
 _MAX_THREADS = 4
 RELOAD_INTERVAL_S: Final = 30.0
 """Interval at which the cluster's users are reloaded even without a change notification."""
+# The delay before the cluster's users are read again after the cluster store was unavailable.
 _RETRY_S: Final = 2.0
 # How long startup waits for the cluster store before it falls back to the copy mounted in the pod.
 _STARTUP_TIMEOUT_S: Final = 2.0
@@ -292,7 +299,9 @@ class UserDirectory:
         has_vanished = is_missing and not self._was_missing and bool(self._loaded_data)
         self._was_missing = is_missing
         if has_vanished:
-            # A revocation never empties the Secret, and the operator writes the Users' entries again within seconds.
+            # Revoking a user never empties the Secret, so this is not a revocation. The operator writes the entries of
+            # the User resources again within seconds. Keep the users for now, and drop them only if the next read
+            # also finds nothing.
             logger.warning("the Secret with the cluster's users is gone; keeping them until the next reload")
         elif data != self._loaded_data:
             await self._load(data)

@@ -1,5 +1,8 @@
 """Discovers the issuer of OAUTHBEARER tokens and fetches its signing keys.
 
+An OAUTHBEARER client authenticates with a token that an *issuer* has signed. The broker checks the signature itself, so
+it needs the issuer's public keys. `TokenIssuer` keeps those keys current and provides the `Verifier` that uses them.
+
 The issuer is either configured by URL or is the Kubernetes cluster in which the broker runs. Its name and keys come from
 its discovery document (`/.well-known/openid-configuration`). Kubernetes requires a bearer token and a special media type
 for these requests. Its document may contain an address that pods cannot reach, so the keys are fetched directly from the
@@ -83,12 +86,14 @@ class TokenIssuer:
         monotonic: Callable[[], float],
         login_rejection: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """`login_rejection`: see `Verifier`."""
+        """`login_rejection` returns the reason why a token's subject may not authenticate, or an empty string."""
         self._settings = settings
         self._login_rejection = login_rejection
         self._disk = LocalDisk(directory)
         self._monotonic = monotonic
         self._fetched_at = float("-inf")
+        # Set when a token names a key that the verifier lacks. The issuer may have rotated its keys, so the next
+        # `refresh` fetches them even if they are recent, and clears this flag.
         self._saw_unknown_key = False
         # The latest key record, or an empty dict if there is none yet.
         self._cached: dict[str, Any] = {}
@@ -182,7 +187,7 @@ class TokenIssuer:
                 access = await asyncio.to_thread(find_access, settings.kubeconfig)
             except StoreError as error:
                 raise TokenIssuerError(str(error)) from None
-        tls = await asyncio.to_thread(_trust, settings.ca_file)
+        tls = await asyncio.to_thread(_tls_context_trusting, settings.ca_file)
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session:
             if access is not None:
                 return await self._fetch_from_kubernetes(session, access)
@@ -190,12 +195,12 @@ class TokenIssuer:
             if keys_url is None:
                 assert settings.issuer is not None
                 keys_url = await _discover_keys_url(session, settings.issuer, tls)
-            keys = await _get(session, keys_url, tls=tls)
+            keys = await _read_json_object(session, keys_url, tls=tls)
             return self._key_record(settings.issuer, keys)
 
     async def _fetch_from_kubernetes(self, session: aiohttp.ClientSession, access: Access) -> dict[str, Any]:
-        document = await _get(session, f"{access.server}{DISCOVERY}", access)
-        keys = await _get(session, f"{access.server}{KUBERNETES_KEYS}", access)
+        document = await _read_json_object(session, f"{access.server}{DISCOVERY}", access)
+        keys = await _read_json_object(session, f"{access.server}{KUBERNETES_KEYS}", access)
         return self._key_record(str(document.get("issuer")), keys)
 
     def _key_record(self, issuer: str | None, keys: dict[str, Any]) -> dict[str, Any]:
@@ -204,7 +209,7 @@ class TokenIssuer:
 
 async def _discover_keys_url(session: aiohttp.ClientSession, issuer: str, tls: ssl.SSLContext) -> str:
     """Return the URL of the keys from an issuer's discovery document. Raises TokenIssuerError."""
-    document = await _get(session, f"{issuer.rstrip('/')}{DISCOVERY}", tls=tls)
+    document = await _read_json_object(session, f"{issuer.rstrip('/')}{DISCOVERY}", tls=tls)
     if document.get("issuer") != issuer:
         raise TokenIssuerError(
             f"the discovery document names the issuer {document.get('issuer')!r}, not {issuer!r}"
@@ -212,7 +217,7 @@ async def _discover_keys_url(session: aiohttp.ClientSession, issuer: str, tls: s
     return str(document.get("jwks_uri"))
 
 
-def _trust(ca_file: str | None) -> ssl.SSLContext:
+def _tls_context_trusting(ca_file: str | None) -> ssl.SSLContext:
     """Return a context that trusts only the CAs in a file, or else the system's. Raises TokenIssuerError."""
     try:
         return client_context(ca_file)
@@ -222,7 +227,7 @@ def _trust(ca_file: str | None) -> ssl.SSLContext:
         ) from None
 
 
-async def _get(
+async def _read_json_object(
     session: aiohttp.ClientSession,
     url: str,
     access: Access | None = None,

@@ -1,5 +1,8 @@
 """The broker's configuration: every key with its type, default, limits and documentation.
 
+Each field of `BrokerConfig` is one *key*. It is declared with `key`, which attaches its documentation and limits as a
+`KeySpec`, so that parsing and validation need no separate list of settings.
+
 In order of precedence, a value comes from `--set`, the environment (`STRANDLINE_<KEY>`), the YAML file or the default. A
 key may also be spelled with Kafka's name for the setting (`socket.request.max.bytes`). `load` parses and validates all
 sources, and returns an immutable configuration.
@@ -35,6 +38,7 @@ logger = logging.getLogger(__name__)
 
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
+# The name under which `key` stores a `KeySpec` in the metadata of a dataclass field.
 _METADATA_KEY = "key"
 
 ENVIRONMENT_PREFIX = "STRANDLINE_"
@@ -55,6 +59,7 @@ STANDARD_AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 _BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
+# The type to which a value is converted, by the text of its field's annotation.
 _TYPES: dict[str, type] = {"int": int, "int | None": int, "bool": bool, "str": str, "str | None": str}
 # Keys that belong in `Cluster.spec.config`, with their names there. They are known only to give a helpful error.
 _TOPIC_KEYS = {
@@ -1138,7 +1143,11 @@ def from_file(path: str | Path) -> dict[str, object]:
 
 
 def _is_changed_by_yaml(spelling: str, written: object, value: object) -> bool:
-    """Return whether a number or boolean would give another valid setting if it were quoted."""
+    """Return whether YAML's reading of an unquoted value gives another setting than the text that the user wrote.
+
+    `written` is the text in the file, and `value` is the number or boolean that YAML made of it. If either is invalid for
+    the key, the result is False, because there are no two settings to compare.
+    """
     if not isinstance(value, int | float):
         return False
     try:

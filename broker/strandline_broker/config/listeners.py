@@ -1,5 +1,10 @@
 """Parses and validates Kafka-style listener settings, which define where a broker listens and what it advertises.
 
+A *listener* is a named address on which the broker accepts connections. Its *advertised* address is the one that
+clients are told to connect to, which differs if the broker listens on all interfaces or is behind a proxy. Several
+settings each describe one aspect of all listeners. `resolve` joins them by listener name, checks that they agree, and
+returns one `ResolvedListener` for each name.
+
 `listeners` and `advertised.listeners` have the form `NAME://host:port,...`, and `listener.security.protocol.map` has the
 form `NAME:PROTOCOL,...`. Certificate files are given as `NAME=value,...`, or as one value for all listeners.
 
@@ -131,6 +136,7 @@ def parse_endpoints(text: str, key: str) -> tuple[ListenAddress, ...]:
 
 def parse_protocol_map(text: str) -> dict[str, str]:
     """Parse `NAME:PLAINTEXT,NAME:SASL_SSL`. Raises ValueError."""
+    # A listener that is named after a protocol, such as SSL, uses that protocol unless the map has an entry for it.
     protocols = {name: name for name in SECURITY_PROTOCOLS}
     for item in _split_list(text):
         name, colon, protocol = item.partition(":")
@@ -229,7 +235,7 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
         raise ValueError("listeners: at least one listener is needed, for example PLAINTEXT://0.0.0.0:9092")
     names = tuple(endpoint.name for endpoint in endpoints)
     _check_ports(endpoints)
-    advertised = _advertised(settings.advertised_listeners, endpoints)
+    advertised = _advertised_addresses(settings.advertised_listeners, endpoints)
     protocol_map = parse_protocol_map(settings.protocol_map)
     internal_name = _internal_name(settings.inter_broker_listener_name, names)
     certificates = parse_per_listener(settings.certificate_files, "ssl_certificate_file", names)
@@ -306,12 +312,15 @@ def _check_ports(endpoints: tuple[ListenAddress, ...]) -> None:
     seen: set[tuple[str, int]] = set()
     for endpoint in endpoints:
         address = (endpoint.host, endpoint.port)
+        # Port 0 selects any free port, so several listeners may use it.
         if endpoint.port and address in seen:
             raise ValueError(f"listeners: two listeners use port {endpoint.port}; each must have its own")
         seen.add(address)
 
 
-def _advertised(text: str | None, endpoints: tuple[ListenAddress, ...]) -> Mapping[str, ListenAddress]:
+def _advertised_addresses(
+    text: str | None, endpoints: tuple[ListenAddress, ...]
+) -> Mapping[str, ListenAddress]:
     """Return each listener's advertised address, which defaults to the address that it listens on."""
     advertised = {endpoint.name: endpoint for endpoint in endpoints}
     for address in parse_endpoints(text or "", "advertised_listeners"):

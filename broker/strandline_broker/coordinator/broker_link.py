@@ -1,4 +1,10 @@
-"""Sends a coordinator's requests to another broker, one at a time over a dedicated connection."""
+"""Sends a coordinator's requests to another broker, one at a time over a dedicated connection.
+
+A coordinator often needs a partition that another broker leads, for example to write a transaction marker or to look up
+an offset. It keeps a `BrokerLink` for each such broker and does not manage connections itself. The link sets no timeout
+on a request. If the caller cancels a request, the link closes the connection, so a late response cannot be mistaken for
+the response to the next request.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +28,7 @@ class BrokerLink:
     def __init__(self, broker_id: int, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
         self._broker_id = broker_id
         self._connect = connect
+        # The idle connection. It is None during a request, and is put back only if that request succeeds.
         self._connection: PeerConnection | None = None
         self._lock = asyncio.Lock()
 

@@ -1,5 +1,10 @@
 """A broker's group coordinator, which routes requests to shards and passes cluster changes to all of them.
 
+Each group belongs to one partition of `__consumer_offsets`, which its id determines. The broker that leads that
+partition keeps the partition's groups in a state machine called a *shard*. API handlers change a group through
+`GroupCoordinator.run`, and read it through `GroupCoordinator.shard`. A change takes a *ticket*, the handle through
+which the response is sent later, because the response may have to wait for replication or for other members.
+
 The group logic is in the `group` package. `GroupMemoryLimits` limits the memory that all groups use together.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
@@ -55,6 +60,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+# How long changes of topics are collected before all share groups are checked for added partitions.
 _SHARE_PASS_DELAY_S = 1.0
 
 
@@ -85,10 +91,11 @@ class GroupCoordinator:
         """For client requests. The loss checks have their own connections, so that a slow count delays no request."""
         self._share_state = share_state
         self._share_lifecycle: ShareLifecycle | None = None
-        self._share_pass: asyncio.TimerHandle | None = None
+        self._share_resume_timer: asyncio.TimerHandle | None = None
         """The timer of `_resume_share_groups_soon`."""
         self._loop = loop
         self._view = view
+        # The highest partition count seen for `__consumer_offsets`, or 0 until it exists. See `partition_of`.
         self._partition_count = 0
         self._restored_share_groups: RestoredShareGroups | None = None
         self._limits = GroupMemoryLimits()
@@ -223,8 +230,8 @@ class GroupCoordinator:
     async def close(self) -> None:
         """Stop, and fail all waiting requests with NOT_COORDINATOR."""
         self._stop_listening()
-        if self._share_pass is not None:
-            self._share_pass.cancel()
+        if self._share_resume_timer is not None:
+            self._share_resume_timer.cancel()
         await self._runtime.close()
         if self._share_lifecycle is not None:
             await self._share_lifecycle.close()
@@ -283,12 +290,12 @@ class GroupCoordinator:
         """Let the share groups initialize added partitions. One pass covers all changes of topics within a second."""
 
         def resume() -> None:
-            self._share_pass = None
+            self._share_resume_timer = None
             for slot in self._runtime.active_slots():
                 self._resume_share_groups(slot)
 
-        if self._share_pass is None:
-            self._share_pass = self._loop.call_later(_SHARE_PASS_DELAY_S, resume)
+        if self._share_resume_timer is None:
+            self._share_resume_timer = self._loop.call_later(_SHARE_PASS_DELAY_S, resume)
 
     def _copy_metadata(self, topic_names: Iterable[str]) -> None:
         """Copy the group configs and the named topics from the view to the shards' metadata."""
@@ -356,6 +363,7 @@ MAX_MEMBER_BYTES = 1 << 20
 """Limit on one member's metadata. The group record, which holds the metadata of all members, cannot be larger either."""
 MAX_METADATA_BYTES = 256 << 20
 """Limit on the metadata of all members plus the group ids and the partition lists of share groups."""
+# Limits on the members, the groups and the committed offsets of all shards of one broker together.
 MAX_MEMBERS = 100_000
 MAX_GROUPS = 100_000
 MAX_OFFSETS = 2_000_000
@@ -385,7 +393,7 @@ class GroupMemoryLimits:
     def __init__(self) -> None:
         self._members: dict[GroupShard, _MemberUsage] = {}
         """The usage of each shard at its last count, plus later admissions."""
-        self._to_count: deque[GroupShard] = deque()
+        self._shards_to_recount: deque[GroupShard] = deque()
         """The shards whose members the next calls of `count` recount, one per call."""
         self._groups = 0
         self._offsets = 0
@@ -397,11 +405,11 @@ class GroupMemoryLimits:
         self._groups = sum(shard.group_count for shard in shards)
         self._offsets = sum(shard.offset_count for shard in shards)
         self._text = sum(shard.offset_text for shard in shards)
-        if not self._to_count:
-            self._to_count.extend(shards)
+        if not self._shards_to_recount:
+            self._shards_to_recount.extend(shards)
             self._members = {shard: size for shard, size in self._members.items() if shard in shards}
-        if self._to_count:
-            shard = self._to_count.popleft()
+        if self._shards_to_recount:
+            shard = self._shards_to_recount.popleft()
             self._members[shard] = _MemberUsage(*shard.count_members())
 
     def reserve_member(self, shard: GroupShard, join: JoinRequest) -> None:

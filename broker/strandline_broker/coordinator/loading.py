@@ -1,5 +1,11 @@
 """Loads a coordinator's state machine from its partition's log without blocking the event loop.
 
+A coordinator keeps its state in memory and records every change in an internal topic. The state machine for one
+partition of that topic is a *shard*, and a `Slot` holds the shard together with its partition. When a broker becomes
+the partition's leader, it must rebuild the shard before it serves requests. It always replays the log. After a restore
+from the object storage bucket, it also *aligns* the log, which means that it appends the offsets that only the bucket
+has.
+
 *Replay.* A worker thread reads the log. Decoding and replay run on the event loop in slices of 2 ms, because a thread would
 hold the GIL for 5 ms at a time. The garbage collector is paused meanwhile, because each full collection would scan
 everything loaded so far and take longer than ten slices. After a large load, the loaded objects are frozen.
@@ -45,16 +51,20 @@ if TYPE_CHECKING:
     from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 
 logger = logging.getLogger(__name__)
+# The first and the longest delay before a failed alignment is retried.
 FIRST_RETRY_S = 0.2
 MAX_RETRY_S = 30.0
 CONCURRENCY = 4
 """Snapshots that are read and appended at once."""
+# Limits of one batch that an alignment appends. Other tasks run between two batches.
 BATCH_RECORDS = 500
 BATCH_BYTES = 256 << 10
 KeyValue: TypeAlias = tuple[bytes, bytes]
 """Key and value of a record that is not in the log yet."""
 
+# How long replay runs before it lets other tasks use the event loop.
 SLICE_S = 0.002
+# How much of the log the worker thread reads at a time.
 CHUNK_BYTES = 1 << 20
 # Records between two clock checks.
 _STRIDE = 16
@@ -81,7 +91,7 @@ async def replay_log(
 
     Stops early if `is_current()` is false after a pause. Raises KafkaError, OSError, and ValueError for a malformed record.
     """
-    pause = _Pause()
+    slicer = _TimeSlicer()
     offset, end = log.start_offset, log.end_offset
     while offset < end:
         part = await log.read_for_task(offset, CHUNK_BYTES, end)
@@ -101,21 +111,22 @@ async def replay_log(
                 raise KafkaError(
                     ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: corrupt batch at {header.base_offset}"
                 )
-            await _replay_batch(machine, header, batch, offset, pause)
+            await _replay_batch(machine, header, batch, offset, slicer)
             if not is_current():
-                return pause.records
+                return slicer.records
             offset = header.next_offset
         if offset == chunk_offset:
             log.report_damage(offset)
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: no whole batch at {offset}")
-        await pause.wait()
-    if pause.records >= _MANY_RECORDS:
+        await slicer.wait()
+    if slicer.records >= _MANY_RECORDS:
+        # Exclude the loaded objects from later garbage collections, which would otherwise scan all of them.
         gc.freeze()
-    return pause.records
+    return slicer.records
 
 
 async def _replay_batch(
-    machine: Replayed, header: BatchHeader, batch: memoryview, start: int, pause: _Pause
+    machine: Replayed, header: BatchHeader, batch: memoryview, start: int, slicer: _TimeSlicer
 ) -> None:
     """Pass a batch's transaction marker, or its records from offset `start` on, to the state machine."""
     producer_id = header.producer_id if header.is_transactional else -1
@@ -134,11 +145,11 @@ async def _replay_batch(
                 timestamp_ms=record.timestamp,
                 producer_id=producer_id,
             )
-        if pause.count_record():
-            await pause.wait()
+        if slicer.count_record():
+            await slicer.wait()
 
 
-class _Pause:
+class _TimeSlicer:
     """Yields to the event loop whenever a time slice is used up."""
 
     __slots__ = ("_end", "_loop", "records")

@@ -1,13 +1,22 @@
 """Checks committed offsets against the partitions' leaders, to count the records that groups have lost or skipped.
 
+If retention deletes records before a slow group reads them, the consumer resets its position and continues, and the
+committed offset alone does not show what it missed. For example, a group has committed offset 100, the log now starts
+at 150, and the consumer resets to the end at 200. If every offset holds a record, the group has missed 50 deleted
+records and 50 existing ones. The group coordinator uses a `LossChecker` to report such counts.
+
 A record that a group never read is *lost* if it was deleted first, and *skipped* if it still existed. Leaders remember the
 evidence: a *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE, and a *jump* is the range
 of existing records that it passed next. Each group shard keeps its counts in a *ledger*, and a *check* updates the counts
 of one committed offset. `group.losses` has the rules, and this module queries the leaders.
 
-Offsets that have moved are checked in the background, because leaders forget skips. Other offsets are checked only when a
-client or a scrape requests their count, so idle groups cause no requests. Checks may run concurrently, because the ledger
-ignores an outdated one.
+Offsets that have moved are checked in the background, because leaders forget skips. A periodic *round* checks all of
+them. Between rounds, a ledger can mark an offset as *urgent* and call `LossChecker.wake` to have it checked at once.
+Other offsets are checked only when a client or a metrics scrape requests their count, so idle groups cause no requests.
+Checks may run concurrently, because the ledger ignores an outdated one.
+
+Many methods take a set named `unavailable`. It collects the ids of leaders that did not respond, so that the later
+steps of the same check or report do not wait for those leaders again.
 """
 
 from __future__ import annotations
@@ -41,10 +50,11 @@ if TYPE_CHECKING:
     from strandline_broker.group.shard import GroupShard
     from strandline_cluster.view import ClusterView
 
+# The shortest time between two rounds.
 CHECK_INTERVAL_S: Final = 5.0
 _PAUSE_PER_OFFSET_S: Final = 0.001
 """Lengthens the interval if more than 5,000 offsets move, so that checks take a small share of the event loop."""
-_PAUSE_PER_RESET_S: Final = 0.05
+_PAUSE_PER_URGENT_CHECK_S: Final = 0.05
 """The pause between urgent checks once an interval has had `_UNPAUSED_CHECKS`, as when a client keeps rewinding."""
 _UNPAUSED_CHECKS: Final = 20
 _MAX_COUNTS: Final = 2_000
@@ -90,6 +100,7 @@ class LossChecker:
         self._runtime = runtime
         self._view = view
         self._queries = queries
+        # `wake` sets this event. Only `_wait_for_work` awaits it, and clears it before the due offsets are collected.
         self._has_work = asyncio.Event()
 
     def wake(self) -> None:
@@ -111,7 +122,7 @@ class LossChecker:
             else:
                 urgent_checks += 1
                 if urgent_checks > _UNPAUSED_CHECKS:
-                    await asyncio.sleep(_PAUSE_PER_RESET_S)
+                    await asyncio.sleep(_PAUSE_PER_URGENT_CHECK_S)
 
     async def _wait_for_work(self, next_round_at: float) -> bool:
         """Wait for `wake` or for the next periodic round, and return whether that round is due."""
@@ -214,14 +225,19 @@ class LossChecker:
     async def _check(
         self, due: Sequence[tuple[GroupShard, OffsetKey]], unavailable: set[int]
     ) -> set[OffsetKey]:
-        """Check offsets, and return those whose leader did not respond."""
+        """Bring the counts of these offsets up to date, and return the offsets whose leader did not respond.
+
+        The evidence is gathered in steps: the unread records after each offset, the start of each log, and then the skips
+        and jumps of offsets that have moved over deleted records. Each complete check is passed to its ledger, and the
+        changed counts are appended to the shards' logs.
+        """
         checks, to_count = await self._open_checks(due)
         # The log start is read after the count, so that it reveals a deletion that the count has missed.
         await self._count_unread(to_count[:_MAX_COUNTS], unavailable)
         queries = {_query(check, EARLIEST) async for _, check in _paced(checks)}
         starts = await self._queries.run(queries, unavailable)
         failed: set[OffsetKey] = set()
-        passed_deleted: list[Check] = []
+        checks_past_deletions: list[Check] = []
         async for _, check in _paced(checks):
             start = starts.get(_query(check, EARLIEST))
             state = self._view.partition(check.key.topic, check.key.partition)
@@ -231,11 +247,11 @@ class LossChecker:
             check.log_start = start.offset
             check.leader_epoch = state.leader_epoch
             if _has_passed_deleted_offsets(check):
-                passed_deleted.append(check)
+                checks_past_deletions.append(check)
         if self._view.format_version >= FORMAT_7:
-            failed |= await self._add_skips(passed_deleted, unavailable)
+            failed |= await self._add_skips(checks_past_deletions, unavailable)
         if self._view.format_version >= FORMAT_8:
-            failed |= await self._add_jumps(passed_deleted, unavailable)
+            failed |= await self._add_jumps(checks_past_deletions, unavailable)
         async for shard, check in _paced(checks):
             if check.key not in failed:
                 self._settle(shard, check)
@@ -272,7 +288,8 @@ class LossChecker:
     async def _count_unread(self, checks: Sequence[Check], unavailable: set[int]) -> None:
         """Find the offsets that only markers and aborted records follow. Their deletion will be no loss."""
         queries = [_query(check, COUNT_FROM - check.unread_from) for check in checks]
-        # A count may wait for the bucket, so its timeout does not show that the leader is unavailable.
+        # A count may wait for the bucket, so its timeout does not show that the leader is unavailable. Pass a copy of
+        # the set, so that the later steps still query that leader.
         counts = await self._queries.run(queries, set(unavailable))
         for check, query in zip(checks, queries, strict=True):
             if query in counts:

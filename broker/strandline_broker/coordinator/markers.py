@@ -1,5 +1,9 @@
 """Delivers the markers of decided transactions to the partition leaders, retrying until each is confirmed.
 
+A transaction ends when each of its partitions has a *marker*, the control record that says whether it committed or
+aborted. Once a shard of the transaction coordinator has decided the outcome, it passes the decision to `MarkerSender`.
+On the partition's leader, `MarkerWriter` appends the marker. Each marker goes through these states:
+
     decided ──▶ queued for the leader ───────sent────▶ confirmed, or the topic was purged: reported to the shard
                      ▲                          └──▶ rejected, timed out, or no leader: retried after `RETRY_S`
                      └──────────────────────────────────────────┘
@@ -8,8 +12,10 @@ One task per destination broker sends the queued markers, up to `MAX_PARTITIONS`
 because an outcome that reaches only some partitions would break atomicity. Delivery stops only when the shard is unloaded,
 and the next coordinator then resumes it from the log.
 
-Markers are addressed by topic id and also go to hidden partitions. A partition that was recorded without a topic id gets
-one marker for each topic that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
+A deleted topic is *hidden*, and can be undeleted, until its data is *purged*. Hidden partitions also get markers,
+because the transaction would otherwise still be open after an undelete. A new topic can reuse the name of a hidden one,
+so markers are addressed by topic id. A partition that was recorded without a topic id gets one marker for each topic
+that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
 
 Source: Apache Kafka 4.2, `TransactionMarkerChannelManager`, `TransactionMarkerRequestCompletionHandler`.
 """
@@ -54,6 +60,7 @@ REQUEST_TIMEOUT_S: Final = 5.0
 """Timeout of one request. Its markers are then resent to the current leaders."""
 MAX_PARTITIONS: Final = 2_000
 """Markers in one request."""
+# The version of the WriteTxnMarkers requests.
 _VERSION = 2
 #: With these errors the partition has seen a newer producer or coordinator epoch, so the marker is not retried.
 _FENCED_ERRORS = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
@@ -191,7 +198,7 @@ class MarkerSender:
         self._confirmed = confirmed
         self._loop = loop
         self._owners: dict[Hashable, int] = {}
-        """The owners whose markers are still delivered, with their coordinator epochs."""
+        """The owners between `send` and `forget`, with their coordinator epochs. Markers of other owners are dropped."""
         # Queues, sending tasks and connections are by broker id. A queue exists only while its task runs.
         self._queues: dict[int, deque[_Attempt]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
@@ -375,6 +382,7 @@ class MarkerSender:
 
     def _report(self, finished: Iterable[_Delivery]) -> None:
         """Tell each job's owner which partitions no longer need a marker."""
+        # Group by the identity of the job, so that each job gets one report.
         by_job: dict[int, tuple[Job, list[TxnPartition]]] = {}
         for job, partition, _ in finished:
             _, partitions = by_job.setdefault(id(job), (job, []))

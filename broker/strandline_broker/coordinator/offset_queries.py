@@ -1,5 +1,10 @@
 """Queries the leaders of many partitions for offsets, whether a leader is this broker or another one.
 
+A group's coordinator stores committed offsets, but only a partition's leader knows which records exist. The coordinator
+therefore queries the leaders to find out how many records a group has yet to read or has missed. Two terms describe
+missed records. A *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE. A *jump* is the
+range of existing records that the consumer passed next.
+
 A query has the form of a row in ListOffsets. Three ranges of timestamps are Strandline's own, for brokers only:
 
 | timestamp | `timestamp` of the result | `offset` of the result |
@@ -35,13 +40,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+# Kafka's special timestamps, which request the end and the start of a partition.
 LATEST: Final = -1
 EARLIEST: Final = -2
+# The upper ends of the three ranges in the module's table. Each range extends down to the next one.
 COUNT_FROM: Final = -1000
 SKIP_FROM: Final = -(1 << 62)
 JUMP_AFTER: Final = SKIP_FROM - (1 << 61)
 MAX_QUERIED_OFFSET: Final = SKIP_FROM - JUMP_AFTER - 1
 """The highest offset that all ranges can express. Clients can commit higher ones."""
+# How long `OffsetQueries.run` waits for one batch of queries before it treats the leader as unavailable.
 TIMEOUT_S: Final = 2.0
 _HIGH_WATERMARK_TIMEOUT_S: Final = 5.0
 _QUERIES_PER_REQUEST: Final = 250

@@ -1,5 +1,13 @@
 """Aborts transactions that are open in a partition although no coordinator knows them (design section 6.3).
 
+Such a transaction is an *orphan*. A partition's leader periodically examines its *inherited* transactions, which it
+found already open in the log. Each is a *suspect* until the coordinators have been queried. A check has four steps:
+
+1. Query all transaction coordinators, and drop the suspects that one of them knows.
+2. Refresh the *view*, which is this broker's copy of the cluster's metadata, to learn the current coordinators.
+3. Query the coordinators again about the remaining suspects.
+4. Abort the suspects that are still unknown.
+
 Coordinators before format version 5 completed transactions without writing markers to deleted topics. Such an orphan would
 block `read_committed` consumers after undelete, and its producer's next marker would decide its outcome.
 
@@ -95,7 +103,7 @@ class OrphanAborter:
             return
         try:
             async with asyncio.timeout(_TIMEOUT_S + self._view.list_allowance_s):
-                # Most suspects are ordinary transactions. The first round excludes them without listing the store.
+                # Most suspects are ordinary transactions. Exclude them first, which often saves refreshing the view.
                 suspects = await self._unknown(suspects)
                 if not suspects:
                     return

@@ -1,9 +1,15 @@
 """Decides whether a partition of a transaction was purged, so that it needs no marker (design section 6.1).
 
-Absence alone is no evidence (invariant 5): the view may lag, and a PartitionSet that vanished may be restored with records
-that wait for the marker. The usual evidence is the topic id in `ClusterState`. It is unavailable for a partition that was
-recorded without a topic id, and for an id that has dropped out of that bounded list. Such a partition counts as purged when
-consistent lists show that neither a PartitionSet nor a Topic has it. Reading these lists is called an *audit*.
+The transaction coordinator retries a commit or abort marker until every partition of the transaction has it. If a topic
+was *purged*, which means that it was deleted permanently, the retries would never end. `markers.MarkerSender` therefore
+tests `partition in purged_partitions` before it gives up on a partition.
+
+It is not enough that the partition is missing from the *view*, this broker's copy of the cluster's metadata (invariant
+5). The view may lag, and a vanished PartitionSet, the object that describes a topic's partitions, may be restored with
+records that wait for the marker. The usual evidence is the topic id in `ClusterState`. It is unavailable for a
+partition that was recorded without a topic id, and for an id that has dropped out of that bounded list. Such a
+partition counts as purged when consistent lists show that neither a PartitionSet nor a Topic has it. Reading these
+lists is called an *audit*.
 """
 
 from __future__ import annotations
@@ -54,7 +60,8 @@ class PurgedPartitions:
 
     def request_audit(self, partition: TxnPartition) -> None:
         """Search the cluster store for a partition that the view lacks, if its purge could have left no other evidence."""
-        # A topic id is missing from `purged_ids` only if that list is full. A partition without an id may match any purge.
+        # `purged_ids` has every purged topic id until the list is full, so an audit cannot reveal more before then.
+        # A partition without an id cannot be looked up in the list, so any purge may have been that of its topic.
         enough_purges = MAX_PURGED_IDS if partition.has_id else 1
         if len(self._view.purged_ids) < enough_purges or partition.topic in INTERNAL_TOPICS:
             return
@@ -82,6 +89,8 @@ class PurgedPartitions:
             logger.warning(
                 "cannot check whether the partitions of waiting transactions were purged: %r", error
             )
+        # While this task sleeps, `request_audit` starts no other audit. The result then expires, because a missing
+        # partition may be restored.
         await asyncio.sleep(AUDIT_INTERVAL_S)
         self._absent = ()
 

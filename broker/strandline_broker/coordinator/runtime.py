@@ -1,5 +1,9 @@
 """Runs the shards of one internal topic: loads and unloads them, appends their records, fires timers and responds.
 
+The group, transaction and share coordinators all keep their state in memory and make it durable in an internal topic.
+Their rules are state machines that do no I/O. Each coordinator has one `CoordinatorRuntime`, which connects those state
+machines to the log, the clock and the waiting requests. A partition of the topic goes through these phases:
+
     leader of a partition, epoch e ──▶ LOADING ──log end replayed, high watermark there──▶ ACTIVE
               │                │         └──cannot be read──▶ FAILED ──after a while──▶ LOADING
               │                └ a recovering partition first appends the offsets from the bucket
@@ -10,8 +14,8 @@ A *shard* is the state machine of one partition of the topic, for example the gr
 
 The runtime executes the effects that a shard decides on. The records of one input become one batch, appended in the
 shard's epoch, and dependent responses are sent once the high watermark passes it. All methods run on the event loop.
-`reconcile` is level-triggered and compares partition roles with the slots. Between calls, a slot whose epoch has ended
-rejects all input.
+`reconcile` is not told what has changed. It compares the partitions that this broker leads with the slots, and loads or
+unloads the difference. Until its next call, a slot whose epoch has ended rejects all input.
 
 Transaction markers for the topic go through `write_marker`, so that a shard sees the end of a transaction in log order.
 
@@ -54,8 +58,10 @@ logger = logging.getLogger(__name__)
 # Four varints for the lengths and the offset, and one byte each for the attributes, the timestamp and the header count.
 _MAX_RECORD_OVERHEAD_BYTES = 4 * 5 + 3
 
+# The delay after a failed load starts at the first value and doubles up to the second.
 _FIRST_LOAD_RETRY_S = 1.0
 _MAX_LOAD_RETRY_S = 30.0
+# The key under which a failed load is reported as a problem of its partition, and cleared after a successful load.
 _LOAD_PROBLEM = "coordinator"
 
 
@@ -100,6 +106,8 @@ class CoordinatorRuntime(Generic[M]):
         self._is_settle_scheduled = False
         self._slots_to_settle: dict[Slot[M], None] = {}
         """An ordered set of the slots with an append whose outcome their shard has not received yet."""
+        # The slots whose logs wait to be replayed, and the one task that replays them. The task exists only while it
+        # has work.
         self._to_load: list[Slot[M]] = []
         self._loader: asyncio.Task[None] | None = None
         self._closed = False

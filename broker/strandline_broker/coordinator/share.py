@@ -1,5 +1,10 @@
 """A broker's share coordinator, which collects operations for its shards and deletes the state of purged topics.
 
+A *share partition* is one topic partition as one share group consumes it. Its delivery progress must survive a change
+of leader, so it is stored in `__share_group_state`. Each partition of that topic has a state machine, called a *shard*,
+on the broker that leads it. `ShareCoordinator.submit` queues an operation for a shard. The queued operations run
+together in the next iteration of the event loop, so that they can share an append.
+
 The rules are in the `share.coordinator` package. `__share_group_state` is created on first use: this module requests it
 from the controller, and callers retry until it exists.
 
@@ -41,6 +46,7 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
+# The shortest time between two requests to create `__share_group_state`.
 _REQUEST_TOPIC_EVERY_S: Final = 1.0
 
 
@@ -65,6 +71,7 @@ class ShareCoordinator:
         self._view = view
         self._loop = loop
         self._environment = Environment(rng, view.purged_ids)
+        # The highest partition count seen for the topic, or 0 until it exists. It never falls, so that no key moves.
         self._partition_count = 0
         self._topic_request: asyncio.Task[None] | None = None
         # The calls of this loop iteration, by partition.
@@ -112,6 +119,7 @@ class ShareCoordinator:
         if slot.appends and slot.appends[0].deadline <= self._loop.time():
             # The partition does not commit, so retries must not pile up more appends.
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        # The shard removes the calls that it executes from the queue, and may leave some for another batch.
         while calls:
             self._runtime.run(slot, lambda shard, now_ms: shard.execute(calls, now_ms))
 
@@ -164,9 +172,11 @@ class ShareCoordinator:
 
     def _delete_purged(self, slot: Slot[ShareShard]) -> None:
         for key in slot.machine.purged_keys():
-            self.submit(slot.partition.index, Operation(DELETE, key), ResultTicket(self._note_purge))
+            self.submit(
+                slot.partition.index, Operation(DELETE, key), ResultTicket(self._note_deletion_result)
+            )
 
-    def _note_purge(self, result: Result) -> None:
+    def _note_deletion_result(self, result: Result) -> None:
         if isinstance(result, KafkaError):
             self._purge_failed = True
 

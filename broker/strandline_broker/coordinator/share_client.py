@@ -1,5 +1,10 @@
 """Sends operations on share state to their coordinators: the `ShareStateStore` of a broker.
 
+*Share state* records how far a share group has processed one partition. It is stored in a partition of
+`__share_group_state`, whose leader is its *coordinator*. `ShareStateClient` hides where that coordinator is. Each
+method starts a *call* and returns a future. A call makes one attempt after another while the coordinator is moving,
+loading or unreachable, and fails if it has no result after `DEADLINE_S`.
+
 An operation for this broker goes straight to its coordinator. The others wait in a queue per broker until the loop
 iteration ends, and those of one API and one group then share a request. A request occupies its connection until its records
 are committed, so each broker gets several connections. The queues are independent, and a slow broker delays only its own.
@@ -46,13 +51,14 @@ logger = logging.getLogger(__name__)
 DEADLINE_S: Final = 8.0
 """Time for a call with all its retries."""
 MAX_CALLS: Final = 200_000
-"""Unfinished calls."""
+"""The most calls that may be unfinished at once. Further calls fail immediately."""
 MAX_QUEUED: Final = 50_000
 """Calls that wait for a connection to one broker."""
 MAX_CONNECTIONS: Final = 16
 """Connections to one broker."""
 _MAX_REQUEST_WEIGHT: Final = 1_000
-"""A request ends when its partitions and state batches reach this number."""
+"""Limits the size of a request. Each call weighs 1, plus 1 for each state batch that it carries."""
+# The delay between the attempts of a call starts at the first value and doubles up to the second.
 _FIRST_RETRY_S: Final = 0.02
 _MAX_RETRY_S: Final = 0.5
 _RETRIABLE: Final = frozenset(
@@ -97,7 +103,8 @@ class ShareStateClient:
         self._loop = loop
         self._log = RateLimitedLog(logger, loop.time)
         self._sequence = itertools.count()
-        # In the order of their deadlines.
+        # The unfinished calls, as an ordered set. All calls get the same time, so the order of insertion is also the
+        # order of their deadlines, and `expire` can stop at the first call that is not overdue.
         self._calls: dict[_Call, None] = {}
         self._links: dict[int, _Link] = {}
         self._closed = False

@@ -1,5 +1,13 @@
 """Initializes and deletes share state on behalf of a broker's share groups.
 
+A share group's record is kept by the group coordinator, but its delivery progress in each partition, the *share state*,
+is kept by share coordinators that may be on other brokers. No single write can update both. A *change* therefore has
+three steps, and a new coordinator can resume it after any of them:
+
+1. Commit to the group's record that the partitions are being initialized or deleted.
+2. Call the share coordinator of each partition.
+3. Commit to the group's record which of the calls succeeded.
+
 `group.share.lifecycle` makes the decisions, and this module calls the share coordinators. A group with work has one task,
 which runs one change at a time: administrators' requests first, then whatever the group's record still lists as unfinished.
 The task retries with backoff, and exits when nothing is left or this broker no longer coordinates the group.
@@ -45,9 +53,11 @@ AUDIT_INTERVAL_S: Final = 300.0
 _AUDIT_RETRY_S: Final = 20.0
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 5.0
-#: Together, these limit the calls that are in flight to the share coordinators.
+#: A *round* is a set of calls that one group makes concurrently. The size of a round and the number of rounds that may
+#: run at once together limit the calls that are in flight to the share coordinators.
 _CALLS_PER_ROUND: Final = 200
 _MAX_ROUNDS: Final = 32
+# Administrators' requests that one group may have queued. Further requests are rejected with a retriable error.
 _MAX_REQUESTS_PER_GROUP: Final = 16
 
 T = TypeVar("T")
@@ -77,6 +87,7 @@ class _Worker:
 
     task: asyncio.Task[None] = field(init=False)
     requests: deque[tuple[Ticket, Callable[[], Awaitable[Body]]]] = field(default_factory=deque)
+    # `submit` sets this event to end a backoff early. The task clears it before each attempt at unfinished changes.
     has_request: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -169,12 +180,12 @@ class ShareLifecycle:
             change = lifecycle.begin_reset(group_id, start_offsets, groups, out)
             return change._replace(leader_epochs=leader_epochs)
 
-        return _unless_overtaken(await self._change(group_id, begin, start_offsets))
+        return _raise_if_fenced(await self._change(group_id, begin, start_offsets))
 
     async def delete_offsets(self, group_id: str, topic_ids: Collection[bytes] | None) -> Outcomes:
         """Delete an empty group's state for some topics, or all. The result omits stateless topics. Raises KafkaError."""
         begin = partial(lifecycle.begin_deletion, group_id, topic_ids)
-        return _unless_overtaken(await self._change(group_id, begin))
+        return _raise_if_fenced(await self._change(group_id, begin))
 
     async def delete_group(self, group_id: str) -> Body:
         """Delete an empty group's state and then the group. Return its entry in DeleteGroups. Raises KafkaError."""
@@ -242,6 +253,7 @@ class ShareLifecycle:
 
     async def _audit(self, group: ShareGroup) -> None:
         """Initialize the partitions whose state is lost, and schedule the next audit."""
+        # Assume failure and schedule an early retry. Only an audit that finds nothing wrong sets the long interval.
         self._next_audit_s[group] = self._loop.time() + _AUDIT_RETRY_S
         group_id = group.group_id
         lost: list[TopicIdPartition] = []
@@ -377,7 +389,7 @@ def first_error(errors: Collection[ErrorCode]) -> ErrorCode:
     return next(filter(None, errors), ErrorCode.NONE)
 
 
-def _unless_overtaken(outcomes: Outcomes) -> Outcomes:
+def _raise_if_fenced(outcomes: Outcomes) -> Outcomes:
     """Return the outcomes, or raise KafkaError(NOT_COORDINATOR) if a call was fenced, so that the client retries.
 
     A coordinator runs one change of a group at a time, so only its successor can have overtaken a call.

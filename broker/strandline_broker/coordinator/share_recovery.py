@@ -1,5 +1,9 @@
 """Recovers share groups from the bucket's snapshots of `__share_group_state` (design section 7.1).
 
+The internal topics are not copied to the object storage bucket record by record. The bucket holds *snapshots* of their
+state instead, and a restored cluster rebuilds its share groups from them. A *share partition* is one topic partition as
+one share group consumes it. Its *batches* are ranges of offsets with their delivery state and delivery count.
+
 A snapshot has the format of group offsets. It holds each share partition's start offset, leader epochs and batches, under
 the topic id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's
 snapshot. The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
@@ -25,8 +29,9 @@ if TYPE_CHECKING:
 
 Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"
 """The (topic name, topic id, partition) of each share group."""
+# How many snapshots are read from the bucket concurrently.
 _READS_AT_ONCE: Final = 8
-_KEEP_S: Final = 30.0
+_CACHE_DURATION_S: Final = 30.0
 """How long the groups that were read stay in memory for other shards."""
 
 
@@ -59,6 +64,7 @@ class RestoredShareGroups:
         self._view = view
         self._snapshots = snapshots
         self._lock = asyncio.Lock()
+        # The cached result, or None if there is none. The lock makes concurrent callers wait for one read.
         self._groups: Groups | None = None
 
     async def read(self) -> Groups:
@@ -66,7 +72,7 @@ class RestoredShareGroups:
         async with self._lock:
             if self._groups is None:
                 self._groups = await self._read_all()
-                asyncio.get_running_loop().call_later(_KEEP_S, self._forget)
+                asyncio.get_running_loop().call_later(_CACHE_DURATION_S, self._forget)
             return self._groups
 
     def _forget(self) -> None:

@@ -1,4 +1,10 @@
-"""Binds a shard to an internal topic partition that this broker leads, and tracks the shard's pending appends."""
+"""Binds a shard to an internal topic partition that this broker leads, and tracks the shard's pending appends.
+
+A *shard* is a coordinator's state machine for one partition of its internal topic, for example the groups whose ids
+hash to that partition. Its state is valid only while this broker leads the partition without interruption, because
+another leader may append records. `runtime.CoordinatorRuntime` therefore creates a new `Slot`, with an empty shard, for
+each leader epoch. A `PendingBatch` holds the responses that must wait until a batch of the shard is replicated.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +28,11 @@ M = TypeVar("M", bound=StateMachine)
 
 
 class Phase(Enum):
-    """A slot's phase: LOADING -> ACTIVE, or LOADING -> FAILED -> (later) a new slot; any -> CLOSED."""
+    """How far a slot is from serving requests.
+
+    A slot is LOADING while its shard is rebuilt from the log, and then ACTIVE. If the load fails, the slot is FAILED until
+    a new slot replaces it for another attempt. A slot in any phase becomes CLOSED when it is unloaded, and stays so.
+    """
 
     LOADING = "loading"
     ACTIVE = "active"
@@ -96,6 +106,8 @@ class PendingBatch(Generic[M]):
         deadline: float,
         on_settled: Callable[[], None],
     ) -> None:
+        # The partition reads these two fields. As for a producer with acks=all, the batch waits for all in-sync
+        # replicas.
         self.acks = -1
         self.waits_below_min_isr = True
         self.slot = slot

@@ -1,5 +1,10 @@
 """Checks with the transaction coordinator that partitions belong to a producer's open transaction (KIP-890).
 
+A delayed Produce request can arrive after its transaction has ended. If the leader appended it, the partition would
+have an open transaction that no coordinator ever completes, which blocks `read_committed` consumers. The handlers of
+Produce and TxnOffsetCommit therefore call `CoordinatorGate.admit` first. It returns an error code for each partition,
+and NONE means that the write may proceed.
+
 A transaction's first batch in each partition waits for this check. Checks that queue up while a request to the same
 coordinator is in flight are batched into the next request. A local coordinator is called directly. At most `MAX_WAITING`
 checks may wait.
@@ -30,9 +35,11 @@ logger = logging.getLogger(__name__)
 
 Codes: TypeAlias = Mapping[TxnPartition, ErrorCode]
 REQUEST_TIMEOUT_S: Final = 5.0
+# Checks that may wait at once. Further checks fail immediately with COORDINATOR_NOT_AVAILABLE.
 MAX_WAITING: Final = 10_000
 MAX_CHECKS_PER_REQUEST: Final = 1_000
 """Transactions in one request."""
+# The version of the AddPartitionsToTxn requests that carry the checks.
 _VERSION = 5
 
 
@@ -80,6 +87,8 @@ class CoordinatorGate:
         self._connect = connect
         self._loop = loop
         self._waiting = 0
+        # Queues, sending tasks and connections are by the coordinator's broker id. A queue exists only while its task
+        # runs.
         self._queues: dict[int, deque[_Check]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._links: dict[int, BrokerLink] = {}
@@ -144,6 +153,8 @@ class CoordinatorGate:
                     codes = await check.response
         except TimeoutError:
             return dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        # The codes are keyed by the form in which the coordinator records partitions. Return them under the caller's
+        # keys.
         return {
             partition: codes[key] for partition, key in zip(partitions, recordable_partitions, strict=True)
         }
@@ -169,7 +180,7 @@ class CoordinatorGate:
                     for check in in_flight:
                         check.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
                     continue
-                _settle(in_flight, response)
+                _settle_from_response(in_flight, response)
         finally:
             del self._tasks[coordinator], self._queues[coordinator]
             for check in (*in_flight, *queue):
@@ -210,7 +221,7 @@ def _request(checks: Sequence[_Check]) -> Mapping[str, Any]:
     return {"transactions": transactions}
 
 
-def _settle(checks: Sequence[_Check], response: Any) -> None:
+def _settle_from_response(checks: Sequence[_Check], response: Any) -> None:
     if response.error_code is not ErrorCode.NONE:
         for check in checks:
             check.settle(response.error_code)

@@ -15,7 +15,7 @@ from tests.harness.cluster.kubeconfig import write_kubeconfig
 from tests.harness.cluster.support import run
 from tests.harness.net.certificates import Authority
 
-from strandline_broker.authentication.token_issuer import _trust
+from strandline_broker.authentication.token_issuer import _tls_context_trusting
 from strandline_cli.client.protocol import security
 from strandline_cli.schemas.options import _tls_context
 from strandline_cluster.kubernetes_access import (
@@ -110,7 +110,7 @@ def test_every_client_accepts_a_ca_without_key_identifiers(tmp_path, monkeypatch
         from_pod(tmp_path).tls,
         from_kubeconfig(kubeconfig).tls,
         Connection.of(info).as_ssl_context(),
-        _trust(ca),
+        _tls_context_trusting(ca),
         _tls_context({"ssl.ca.location": ca}),
         security.load({"security.protocol": "SSL", "ssl.ca.location": ca}).tls,
     ):
