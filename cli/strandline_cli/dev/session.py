@@ -118,11 +118,11 @@ class DevSession:
         self._former_incarnations = dict(former)
         self._loop = asyncio.get_running_loop()
         # Set by a signal or a fatal failure. `run` waits for this event and then shuts everything down.
-        self._end = asyncio.Event()
+        self._shutdown_requested = asyncio.Event()
         # The first fatal failure, which `run` prints before it returns the exit code 1.
         self._failure: str | None = None
         # Whether the first `ready` line has been printed.
-        self._ready = False
+        self._has_been_ready = False
         # The brokers that were running at the last `ready` line.
         self._announced_ids: list[int] = []
         # Why the last start of a new broker failed.
@@ -174,7 +174,7 @@ class DevSession:
             getting_ready = asyncio.create_task(self._get_ready(applied), name="get-ready")
             getting_ready.add_done_callback(self._task_ended)
             tasks.append(getting_ready)
-            await self._end.wait()
+            await self._shutdown_requested.wait()
         except LayoutError as error:
             self._failure = str(error)
         except StoreError as error:
@@ -228,13 +228,13 @@ class DevSession:
 
     def _on_signal(self) -> None:
         """Begin an orderly shutdown, or kill the brokers if a shutdown has already begun."""
-        if self._end.is_set():
+        if self._shutdown_requested.is_set():
             self.note("stopping immediately")
             self.supervisor.kill()
-        self._end.set()
+        self._shutdown_requested.set()
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
-        if task.cancelled() or self._end.is_set():
+        if task.cancelled() or self._shutdown_requested.is_set():
             return
         error = task.exception()
         if error is not None:
@@ -244,7 +244,7 @@ class DevSession:
     def _fail(self, reason: str) -> None:
         if self._failure is None:
             self._failure = reason
-        self._end.set()
+        self._shutdown_requested.set()
 
     async def _ensure_cluster(self) -> None:
         """Create or update the Cluster object. Command-line options take precedence."""
@@ -358,7 +358,7 @@ class DevSession:
         if view.cluster is not None and view.cluster.suspended:
             self.note("the cluster is suspended; apply its Cluster with suspended: false to wake it")
         await self._wait_until_serving_or_stalled(view)
-        self._ready = True
+        self._has_been_ready = True
         console = DevConsole(self._options.data_dir, self._options.port)
         self.note(console.listen())
         self._background.keep(console.run)
@@ -434,7 +434,7 @@ class DevSession:
         if view.cluster is None:
             return False
         has_surplus_brokers = len(self.supervisor.processes) > view.cluster.replicas
-        if self._ready and has_surplus_brokers:
+        if self._has_been_ready and has_surplus_brokers:
             return False
         if view.cluster.suspended or suspension_of(view.state).is_stopped:
             return False
@@ -483,7 +483,7 @@ class DevSession:
 
     def _scale_processes(self, view: ClusterView) -> float | None:
         """Start and stop brokers as needed. Return the seconds until a retry, or None if nothing failed."""
-        if view.cluster is None or self._end.is_set():
+        if view.cluster is None or self._shutdown_requested.is_set():
             return None
         processes = self.supervisor.processes
         is_stopped = suspension_of(view.state).is_stopped and not is_store_older(view.state, view.leases)
@@ -524,7 +524,7 @@ class DevSession:
         self._start_error = problem
 
     def _broker_gone(self, process: BrokerProcess) -> None:
-        """Handle a broker that has exited and will not be restarted, which may let other brokers start."""
+        """Handle the exit of a broker that was told to stop. New brokers wait for such exits, so scaling is due again."""
         folder = self._options.data_dir.broker_dir(process.broker_id)
         if may_remove(self.controller.view.state, process.broker_id):
             self.note(
@@ -535,7 +535,7 @@ class DevSession:
     def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:
         """Handle the exit of a broker, and return whether to restart it."""
         how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
-        if self._end.is_set():
+        if self._shutdown_requested.is_set():
             if code not in (0, -signal.SIGTERM, -signal.SIGKILL):
                 log = self._options.data_dir.log_file(process.broker_id)
                 self.note(f"broker {process.broker_id} did not stop cleanly ({how}); see {log}")
@@ -543,7 +543,7 @@ class DevSession:
         self.controller.process_ended(process.broker_id)
         if process.ending:
             return False
-        if not self._ready:
+        if not self._has_been_ready:
             failed_starts = 0
             if ran_s < STABLE_AFTER_S:
                 failed_starts = self._failed_starts.get(process.broker_id, 0) + 1

@@ -78,7 +78,9 @@ class BucketSource:
         cluster_id = self._cluster_id or await choose_cluster(self._store)
         stored = await choose_topic(self._store, cluster_id, topic)
         chosen = choose_partitions(topic, stored.manifest.partitions, partitions)
-        states = await _gather(chosen, lambda partition: self._read_state(stored.keys.partition(partition)))
+        states = await _map_partitions(
+            chosen, lambda partition: self._read_state(stored.keys.partition(partition))
+        )
         keys = stored.keys
         return Snapshot(str(cluster_id), keys.topic, keys.topic_id, states, stored.warnings)
 
@@ -128,7 +130,7 @@ class BucketSource:
                 ) from None
             return extent.end if record is None else record.offset
 
-        return await _gather(snapshot.partitions, search)
+        return await _map_partitions(snapshot.partitions, search)
 
     async def is_compacted(self, snapshot: Snapshot) -> bool:
         """See `Source`."""
@@ -151,7 +153,9 @@ class BucketSource:
             while waiting and len(active) < _PARTITIONS_AT_ONCE:
                 partition = waiting.popleft()
                 active[partition] = self._partition(snapshot, partition)
-            slices = await _gather(active, lambda partition: active[partition].read(unread[partition]))
+            slices = await _map_partitions(
+                active, lambda partition: active[partition].read(unread[partition])
+            )
             for partition, slice_ in slices.items():
                 unread[partition] = range(slice_.offsets.stop, unread[partition].stop)
                 if not unread[partition]:
@@ -180,7 +184,7 @@ class _StoredPartition:
         try:
             slice_ = await self.query(lambda log: self._read_slice(log, unread))
         except (RemoteError, DecodeError) as error:
-            raise await self._explain(unread, error) from None
+            raise await self._missing_records_error(unread, error) from None
         self.bytes_read += len(slice_.data)
         return slice_
 
@@ -221,7 +225,7 @@ class _StoredPartition:
         self._log = self._reader.log_of(self._keys, manifest)
         return self._log
 
-    async def _explain(self, unread: range, error: Exception) -> MissingRecordsError:
+    async def _missing_records_error(self, unread: range, error: Exception) -> MissingRecordsError:
         """Return the error for a failed read, with the offsets that it affects."""
         assert self._log is not None, "a request has failed, so there was a manifest"
         extent = _extent_of(self._log.manifest)
@@ -263,7 +267,7 @@ async def _load_manifest(store: ObjectStore, keys: PartitionKeys) -> Manifest | 
     raise CommandError(f"the manifests of {keys.prefix} are replaced faster than they are read; try again")
 
 
-async def _gather(partitions: Iterable[int], request: Callable[[int], Awaitable[T]]) -> dict[int, T]:
+async def _map_partitions(partitions: Iterable[int], request: Callable[[int], Awaitable[T]]) -> dict[int, T]:
     """Run a request for each partition, a few at a time. The results have the order of `partitions`."""
     results: dict[int, T] = {}
     ordered = list(partitions)

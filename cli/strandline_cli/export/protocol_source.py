@@ -261,7 +261,7 @@ class ProtocolSource:
                 if offsets:
                     unread[partition] = offsets
             for partition, error in errors.items():
-                await self._check_error(snapshot, partition, unread[partition], error)
+                await self._raise_if_permanent(snapshot, partition, unread[partition], error)
             needs_metadata = bool(errors)
             if has_advanced:
                 retries.reset()
@@ -312,7 +312,7 @@ class ProtocolSource:
                 results[partition] = error_of(SIDE, row) if row.error_code else row
         return results
 
-    async def _check_error(
+    async def _raise_if_permanent(
         self, snapshot: Snapshot, partition: int, unread: range, error: RequestError
     ) -> None:
         """Raise CommandError if no retry can succeed."""

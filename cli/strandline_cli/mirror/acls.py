@@ -1,8 +1,16 @@
 """Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested.
 
-Each pass reads the rules of both clusters, creates the *missing* rules in the target, and deletes the *surplus* rules.
-The target has rules of two origins: those that User resources *declare*, and those that Kafka clients such as the copier
-have created. An Allow rule is not copied while a User declares that access, because the copy would outlive the declaration.
+A mirror's *copier* process copies topics from a source cluster to a target cluster. Clients that move to the target
+need the same permissions there, so the copier also copies the ACLs. Each pass reads the rules of both clusters, creates
+the *missing* rules in the target, and deletes the *surplus* rules, which only the target has.
+
+A *promotion* ends the copy of a topic and makes it writable in the target. Before a promotion, users often *fence* the
+source: they change its ACLs to stop the producers. Copying that change would lock the producers out of the target too,
+so a request for a promotion ends the copying of the affected rules.
+
+The target has rules of two origins: those that User resources *declare*, and those that Kafka clients such as the
+copier have created. An Allow rule is not copied while a User declares the same access, because the copy would still
+grant the access after the declaration is removed.
 """
 
 from __future__ import annotations
@@ -33,7 +41,7 @@ AUTHORIZATION_DISABLED: Final = Problem(
     Reason.AUTHORIZATION_DISABLED,
     "the source has ACLs, but the target allows everything; set spec.authorization of the Cluster",
 )
-_EVERYTHING: Final = {
+_MATCH_ALL_FILTER: Final = {
     "resource_type_filter": ANY,
     "resource_name_filter": None,
     "pattern_type_filter": ANY,
@@ -46,7 +54,7 @@ _EVERYTHING: Final = {
 
 async def describe_acls(cluster: Cluster, principal: str | None = None) -> set[AclRule] | None:
     """Return the ACLs that match a principal filter, or None if the cluster has no authorization. Raises RequestError."""
-    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _EVERYTHING | {"principal_filter": principal})
+    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _MATCH_ALL_FILTER | {"principal_filter": principal})
     if response.error_code == ErrorCode.SECURITY_DISABLED:
         return None
     check(cluster.side, response)
@@ -100,6 +108,7 @@ async def read_acls(mirror: Mirror) -> BothAcls:
     missing = wanted - in_target
     surplus = rules.surplus_rules(in_target, wanted, mirror.spec, mirror.target.connections.user)
     if missing or surplus:
+        # Strandline treats these two special principal filters as a request for the rules of one origin.
         declared = await describe_acls(mirror.target, ACLS_OF_USERS)
         if declared:
             missing -= rules.covered_rules(missing, declared)
@@ -124,29 +133,37 @@ class Acls:
         """`read_requests` reads the stored requests for promotions."""
         self._mirror = mirror
         self._read_requests = read_requests
-        self._of_users: set[AclRule] = set()
+        self._undeletable_rules: set[AclRule] = set()
         """Rules that the target does not delete, because a User declares them."""
         self.count: int | None = None
         """The number of the source's selected rules that the target has. None until a pass has succeeded."""
 
     async def copy(self, *, write: bool = True) -> Problem | None:
-        """Compare the two clusters' rules, and change the target's. Raises RequestError."""
+        """Run one pass, and return its problem, if any. Raises RequestError.
+
+        The pass updates `count`, and records in each topic whether its ACLs are in place. With `write=False`, it
+        compares the rules but does not change the target.
+        """
         mirror = self._mirror
         if not mirror.spec.acls:
             self.count = None
             return None
         # Without a mirrored topic, the target may be the wrong cluster.
         if write and any(topic.partitions for topic in mirror.topics.values()):
-            await self._hand_over()
-        # A topic that is found later may be newer than the rules that this pass reads.
+            await self._delete_redundant_copies()
+        # List the topics before reading the rules. A topic that is discovered during the pass may have newer rules than
+        # the pass has read, so it must not be marked with `has_acls`.
         topics = [topic for topic in mirror.topics.values() if topic.origin]
         problem = await self._copy(topics, write=write)
         for topic in topics:
             topic.has_acls = problem is None
         return problem
 
-    async def _hand_over(self) -> None:
-        """Delete the copies whose access a User has declared since. That changes no access, so it needs no source."""
+    async def _delete_redundant_copies(self) -> None:
+        """Delete the copied rules whose access a User resource has since declared.
+
+        The declaration grants the same access, so no client is affected, and this step works even without the source.
+        """
         target, spec = self._mirror.target, self._mirror.spec
         declared = await describe_acls(target, ACLS_OF_USERS)
         if not declared:
@@ -169,8 +186,10 @@ class Acls:
         # A user may fence the source as soon as a promotion is requested, so the requests are read after the rules.
         await self._read_requests()
         promoted = self._promoted_or_requested()
-        self._of_users &= acls.in_target
-        to_create, to_delete = rules.acl_changes(acls.missing, acls.surplus - self._of_users, promoted)
+        self._undeletable_rules &= acls.in_target
+        to_create, to_delete = rules.acl_changes(
+            acls.missing, acls.surplus - self._undeletable_rules, promoted
+        )
         still_missing = acls.missing
         if write:
             problem = await self._apply(acls.in_target, to_create, to_delete)
@@ -181,7 +200,7 @@ class Acls:
         self.count = len((acls.wanted & acls.selected) - still_missing)
         if problem is not None:
             return problem
-        return self._check_frozen(acls.missing - to_create)
+        return self._check_uncopied_rules(acls.missing - to_create)
 
     def _promoted_or_requested(self) -> list[Selector]:
         """Return the topics whose promotion is complete or requested. Raises RequestError if they are not known yet."""
@@ -206,10 +225,12 @@ class Acls:
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
             await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
         except RequestError as error:
-            self._of_users |= await self._delete(rules.safe_revocations(in_target, missing, surplus), why)
+            self._undeletable_rules |= await self._delete(
+                rules.safe_revocations(in_target, missing, surplus), why
+            )
             return check_rules(missing) or problem_of(error, "ACLs")
         for permission in (Permission.ALLOW, Permission.DENY):
-            self._of_users |= await self._delete(
+            self._undeletable_rules |= await self._delete(
                 [rule for rule in surplus if rule.permission is permission], why
             )
         return None
@@ -230,7 +251,7 @@ class Acls:
                 return Problem(Reason.TARGET_EXISTS, message)
         return None
 
-    def _check_frozen(self, missing: Collection[AclRule]) -> Problem | None:
+    def _check_uncopied_rules(self, missing: Collection[AclRule]) -> Problem | None:
         """Return a problem if a promotion was requested before a needed rule was copied.
 
         A Deny rule may only fence the source, so it counts only for a topic that the target does not have yet.

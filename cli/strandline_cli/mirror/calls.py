@@ -1,5 +1,10 @@
 """The Kafka requests that several parts of the copier send. All raise RequestError.
 
+The *copier* is the process that copies a mirror's topics, group offsets and ACLs between two clusters. Each function
+here builds a request, sends it to the given `Cluster`, and turns the response into plain Python values. A `Key` is a
+topic name with a partition number. Functions for many topics return an error for each failed topic instead of raising
+it, so that one topic cannot block the others.
+
 The copier also imports the requests of `client.protocol.reads` from here.
 """
 
@@ -35,8 +40,10 @@ ADMIN_TIMEOUT_MS: Final = 20_000
 ADMIN_TIMEOUT_S: Final = 30.0
 _TOPICS_PER_REQUEST: Final = 200
 _OFFSETS_PER_COMMIT: Final = 200
-"""One commit becomes one batch, and a checkpoint has up to 4 KB."""
+"""The coordinator writes a commit as one record batch, whose size is limited. Each offset may carry a checkpoint of up
+to 4 KB as its metadata, so larger commits are split."""
 _CONCURRENT_REQUESTS: Final = 8
+# Kafka's resource type for a topic in DescribeConfigs and IncrementalAlterConfigs.
 _TOPIC_RESOURCE: Final = 2
 _READ_WAIT_MS: Final = 1000
 _READ_ATTEMPTS: Final = 5
@@ -143,7 +150,11 @@ async def create_topic(
 async def fetch_offsets(
     cluster: Cluster, group: str, *, only: Container[Key] | None = None, stable: bool = False
 ) -> dict[Key, Committed]:
-    """Return a group's committed offsets. With `stable`, an open transaction's offsets are an error."""
+    """Return a group's committed offsets, for all partitions or for those in `only`.
+
+    An unknown group has no offsets. With `stable`, the request fails while an open transaction has pending offsets for
+    the group, so that the caller cannot mistake the older offsets for final ones.
+    """
 
     def read(response: Any) -> dict[Key, Committed]:
         if response.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
@@ -183,6 +194,7 @@ async def read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) 
     # A response can be empty while the leader reads from its bucket, or throttles the client.
     for _ in range(_READ_ATTEMPTS):
         position = Position(key, topic.id, leader.epoch, offset)
+        # A broker returns the first batch even if it exceeds the size limit, so a limit of one byte requests one batch.
         rows = await fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)
         fetched = rows.get(key)
         if fetched is None:

@@ -1,7 +1,13 @@
 """The *checkpoint* of a partition: what a copier must remember about it across restarts.
 
-The copier has no disk. It commits each checkpoint as a group offset in the target. `Checkpoint.offset` is the committed
-offset, and the other fields are JSON in that offset's metadata (docs/formats.md).
+The *copier* copies records from a source cluster to a target cluster. After a restart, it must know how far it got and
+whether the source still has the same history. The copier has no disk, so it commits each checkpoint as a consumer
+group's offset in the target. `Checkpoint.offset` is the committed offset, and the other fields are JSON in that
+offset's metadata (docs/formats.md).
+
+Some fields serve special cases. A *promotion* ends the copy and makes the target topic writable, and its *final*
+checkpoint records the state at that moment. A *topic copy* (`strandline topics copy`) copies a topic once, up to a
+fixed offset, instead of following it.
 """
 
 from __future__ import annotations
@@ -15,7 +21,8 @@ from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Problem, Reason
 
 INCOMPLETE_MS: Final = -1
-"""The `complete_ms` of a partition whose source may have removed a tombstone. No later setting brings it back."""
+"""The `complete_ms` of a partition whose source may have removed a tombstone before it was copied. Raising
+`delete.retention.ms` afterwards cannot bring the tombstone back, so this value replaces the real time."""
 _MAX_MESSAGE_CHARACTERS: Final = 400
 _MAX_NUMBER: Final = (1 << 63) - 1
 _MAX_TIME_MS: Final = 253_402_300_799_999
@@ -44,7 +51,7 @@ class Checkpoint(NamedTuple):
     saved_ms: int | None = None
     """When a copier committed this checkpoint."""
     cut: int | None = None
-    """The end of a topic copy."""
+    """The fixed offset at which a topic copy stops. None for a mirror, which keeps following its source."""
     expired_below: int | None = None
     """The source's own settings explain why the target has no records below this offset."""
     missing_below: int | None = None
@@ -56,7 +63,7 @@ class Checkpoint(NamedTuple):
     request: Selector | None = None
     """Only in `PROMOTIONS_GROUP`: the topic is promoted together with all others that have an equal request."""
     final: bool = False
-    """Whether this checkpoint was written immediately before `mirror.promoted`. The remaining fields need it."""
+    """Whether this checkpoint was written immediately before `mirror.promoted`. The fields below apply only then."""
     forced: bool = False
     """Whether the promotion was forced."""
     groups_copied: bool = False

@@ -1,4 +1,10 @@
-"""One cluster as the copier sees it: the requests that it may get, and their routing to coordinators."""
+"""One cluster as the copier sees it: the requests that it may get, and their routing to coordinators.
+
+The *copier* of a mirror has two `Cluster` objects, one for the source that it reads and one for the target that it
+writes. `TopicRouter` provides the metadata and finds partition leaders. This module adds group coordinators, and
+AppendMirrored, which is Strandline's request for appending batches at their original offsets. `_READS` and `_WRITES`
+list the versions of each Kafka request that the copier may send.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +68,11 @@ class Cluster(TopicRouter):
     async def send_to_coordinator(
         self, group: str, api: ApiKey, body: Mapping[str, Any], read: Callable[[Any], T]
     ) -> T:
-        """Send a request to a group's coordinator, and return `read(response)`, which may raise RequestError."""
+        """Send a request to a group's coordinator, and return `read(response)`.
+
+        `read` should raise RequestError for an error code in the response. It runs inside this method so that an error
+        such as NOT_COORDINATOR also removes the cached address.
+        """
         try:
             address = self._coordinators.get(group)
             if address is None:
@@ -70,6 +80,7 @@ class Cluster(TopicRouter):
             response = await self._send(address, api, body, TIMEOUT_S)
             return read(response)
         except RequestError:
+            # The coordinator may have moved, so the next request looks it up again.
             self._coordinators.pop(group, None)
             raise
 

@@ -1,8 +1,14 @@
 """The one comparison of a mirror's two clusters: offsets, settings, groups and ACLs (design section 6.9).
 
-Promotions, `status` and `topics copy` all use it. It reads both clusters instead of trusting what the copier has done, so
-it also finds what the source has removed or reset. It changes neither cluster. A part that cannot be read is named like a
-difference, so an empty result means that the two sides are equal.
+Before users move their clients from the source to the target, they need to know how the two differ. Promotions,
+`status` and `topics copy` all get that list from `compare`. It reads both clusters instead of trusting what the copier
+has done, so it also finds what the source has removed or reset. It changes neither cluster.
+
+The comparison consists of *parts*, such as records, settings, groups and ACLs, which run concurrently. A part that
+cannot be read is reported as a difference too, so an empty result means that the two sides are equal.
+
+A *final* comparison belongs to a promotion, which ends the copy. It also reports the lag, because nothing will copy the
+remainder later. Other comparisons leave out what the running copier is about to copy.
 """
 
 from __future__ import annotations
@@ -56,11 +62,12 @@ async def compare(
 
 
 class _Comparison:
-    """One attempt to compare. `_topics` has only the topics whose source can be read."""
+    """One attempt to compare. Each part adds its differences and failures to the shared `_result`."""
 
     def __init__(self, mirror: Mirror, groups: Groups, topics: list[Topic], *, final: bool) -> None:
         self._mirror, self._groups, self._final = mirror, groups, final
         self._result = Result({topic: [] for topic in topics})
+        # The topics whose source can be read. Only these are compared, although `_result` has an entry for every topic.
         self._topics = [
             topic for topic in topics if topic.source is not None and not mirror.problem("source")
         ]
@@ -174,7 +181,11 @@ class _Comparison:
         await calls.for_each(partitions.values(), compare_log)
 
     async def _compare_history(self, partition: Partition) -> None:
-        """Name a partition whose records may differ although its offsets are equal."""
+        """Report a partition whose records may differ although its offsets are equal.
+
+        A new source leader may have truncated the log and written other records at the same offsets. If the leader
+        epoch has changed since the last verification, `resume` verifies the partition again and updates its state.
+        """
         if partition.topic.promoted:
             return
         if partition.verified_epoch != self._mirror.source.leader(partition.source_key).epoch:
@@ -256,7 +267,11 @@ class _Comparison:
                 self._add_differences(topic, text)
 
     def _topic_of(self, rule: AclRule | None) -> Topic | None:
-        """Return the topic under which a rule is named, or None if the rule concerns only other topics."""
+        """Return the topic whose differences should list a rule, or None if the rule concerns only other topics.
+
+        Differences are stored by topic. A rule that matches no mirrored topic, such as a group's rule, goes to the
+        first compared topic so that it is still reported.
+        """
         if rule is not None and rule.resource_type is ResourceType.TOPIC:
             for topic in (*self._topics, *self._mirror.topics.values()):
                 if rules.overlaps(rule, [Selector(topic.name)]):

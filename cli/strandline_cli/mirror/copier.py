@@ -1,6 +1,15 @@
 """The copier of one mirror. It runs each step in its own loop, so that a lost cluster stops only the steps that need it.
 
-The copier keeps no state of its own, and several may run at once. It never changes the source.
+A *mirror* copies topics, group offsets and ACLs from a source cluster to a Strandline target, and keeps the records'
+offsets. `Copier` does that work until a *promotion* makes the topics writable in the target.
+
+The work is divided into *steps*, such as copying group offsets or saving checkpoints. `Copier.run` lists them with
+their intervals. A step returns a `Problem` or None, and its last outcome is recorded under its name for the status. The
+two steps named "source" and "target" are *surveys*, which read a cluster's metadata to find its topics and leaders.
+`Records` copies the records themselves, continuously.
+
+All durable state is stored in the target, so a copier can be restarted anywhere, and several may run at once. The
+copier never changes the source.
 """
 
 from __future__ import annotations
@@ -32,15 +41,20 @@ from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Rea
 from strandline_cli.mirror.topics import Topics
 
 Step = Callable[[], Awaitable[Problem | None]]
+# The time between surveys. A survey may be requested earlier, but not before the minimum gap has passed.
 _SURVEY_S: Final = 5.0
 _MIN_SURVEY_GAP_S: Final = 0.25
+# The interval of the steps that maintain topics and advance promotions.
 _TICK_S: Final = 0.5
+# The longest pause before a step is repeated while a cluster is unavailable.
 _RETRY_S: Final = 1.0
+# The intervals of the remaining steps.
 _OFFSETS_S: Final = 2.0
 _GROUPS_S: Final = 5.0
 _ACLS_S: Final = 5.0
 _RETENTION_S: Final = 10.0
 _COMPARISON_S: Final = 30.0
+# A running copier saves even an unchanged checkpoint every minute. After twice that time, it is reported as absent.
 _NOT_RUNNING_MS: Final = 120_000
 _SUBJECTS: Final = {"acls": "ACLs", "log start": "deleting records", "promotions": "group cut-over.state"}
 """The prefix of the message when a request of a step fails."""
@@ -202,7 +216,11 @@ class Copier:
         return self._status(self.mirror.clock.monotonic())
 
     def _status(self, now: float) -> MirrorStatus:
-        """Return the status with the problems that are lasting at `now`. With `math.inf`, every problem is lasting."""
+        """Return the status with the problems that have lasted long enough to be reported at the time `now`.
+
+        A running copier hides brief failures, because it retries them. `inspect` tries only once, so it passes
+        `math.inf` to report every failure.
+        """
         mirror = self.mirror
         problems: list[Problem] = []
         surveys_first = sorted(mirror.step_problems, key=lambda step: step not in ("source", "target"))

@@ -1,7 +1,11 @@
 """Describes how a target differs from its source, given the values that `comparison` has read. Pure.
 
-Each function compares the two current states, and none asks what has caused a difference. A *final* comparison belongs to
-a promotion. Other comparisons leave out the lag, which is everything that a running copier is about to copy.
+Each function takes the current state of both clusters, and returns sentences for the user. The functions send no
+requests, and do not try to find the cause of a difference.
+
+`final` is true for the comparison of a *promotion*, which ends the copy. Only then is the *lag* reported, which is
+everything that a running copier would be about to copy. For example, if the source ends at offset 120 and the target at
+100, only a final comparison reports that the target lacks offsets 100 to 119.
 """
 
 from __future__ import annotations
@@ -45,7 +49,11 @@ class Logs(NamedTuple):
 
 
 def of_records(name: str, logs: Logs, *, final: bool, is_copying: bool) -> Iterator[str]:
-    """Describe the offsets that a cluster lacks. `is_copying` is whether a copier will follow deletions."""
+    """Describe the offsets of one partition that either cluster lacks.
+
+    `is_copying` is whether a running copier repeats the source's deletions in the target. If so, records that only the
+    source has deleted count as lag.
+    """
     source, target = logs.source_offsets, logs.target_offsets
 
     def describe(offsets: range, template: str) -> Iterator[str]:
@@ -87,7 +95,11 @@ def of_settings(
 def of_group(
     source: Committed | None, target: Committed | None, source_end: int | None, *, final: bool
 ) -> str | None:
-    """Describe how a group's position in one partition differs. The result has a `{}` for the partitions."""
+    """Describe how a group's position in one partition differs, or return None if there is nothing to report.
+
+    `source` or `target` is None if the group has no offset there, and `source_end` is None if it is unknown. The result
+    is a template with `{}` for the partitions, so that the caller can list all that differ alike in one sentence.
+    """
     if source is None:
         if target is None:
             return None

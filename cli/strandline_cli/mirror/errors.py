@@ -1,4 +1,9 @@
-"""The problem that a user sees for a failed request. The copier also imports the client's errors from here."""
+"""The problem that a user sees for a failed request. The copier also imports the client's errors from here.
+
+A request of a mirror's copier fails with a `RequestError`, which has a Kafka error code and names the cluster. The
+mirror's status shows a `Problem` instead, whose reason tells the user what to do: fix the credentials or ACLs, wait for
+an unavailable cluster, or examine a rejected request. `problem_of` makes that translation.
+"""
 
 from __future__ import annotations
 

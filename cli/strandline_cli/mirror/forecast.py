@@ -1,7 +1,12 @@
 """Foresees stalls for `strandline mirror plan`, by taking the copier's next step for each partition without its append.
 
-The step verifies the partition, fetches the next batches, and applies the rules of the copier and of the target's leader.
-Batches further on are not read.
+A partition *stalls* when the copier cannot continue until a user acts, for example because the target rejects a batch.
+To find stalls in advance, this module verifies each partition, fetches its next batches, and applies the checks of the
+copier and of the target's leader. It appends nothing and reads no later batches, so it cannot find every stall.
+
+It also estimates the duration of the *first pass*, which copies the records that the source already has. A compacted
+source keeps a tombstone only for `delete.retention.ms`. If the copy falls further behind, it may copy a value and miss
+the tombstone that deletes it, so the copier stalls instead.
 """
 
 from __future__ import annotations
@@ -68,6 +73,7 @@ def _outlasts_tombstones(topic: Topic, sizes: Mapping[Key, int]) -> bool:
     if topic.target is not None or topic.source is None:
         return False
     largest_bytes = max(sizes.get((topic.name, index), 0) for index in topic.source.leaders)
+    # A partition that fits into one fetch is copied at once, so no tombstone can vanish between two fetches.
     if largest_bytes <= FETCH_BYTES:
         return False
     first_pass_ms = largest_bytes // _FAST_BYTES_PER_MS

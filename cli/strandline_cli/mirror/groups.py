@@ -1,5 +1,9 @@
 """Copies the committed offsets of the selected consumer groups and share groups to the target.
 
+Consumers that move from the source cluster to the target should continue where they stopped. The copier therefore calls
+`Groups.copy` regularly, and once more during a *promotion*, which makes a topic writable in the target. Each call is a
+*pass*. For a share group, a pass copies the start offsets.
+
 Records keep their offsets, so a group's offset needs no translation. It only moves forwards in the target, and never
 beyond the copied records. For example, if a group is at offset 120 in the source and the copy ends at 100, the group gets
 offset 100 now, and 120 in a later pass. Promoted topics are left alone.
@@ -24,8 +28,10 @@ from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.mirroring import is_copier_group
 
 _RECOMMIT_S: Final = 3600.0
-"""Unchanged offsets are committed again, because they would expire in a standby."""
+"""Unchanged offsets are committed again after this time. The target's groups have no members, so their offsets would
+otherwise expire."""
 _NO_OFFSET: Final = Committed(-1)
+# How the target rejects the copier's commit if consumers are already running in that group.
 _HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.NON_EMPTY_GROUP)
 _NOT_IN_SOURCE: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.UNSUPPORTED_VERSION)
 """How a source can reject the request for a group that only the target has."""
@@ -43,9 +49,11 @@ class Groups:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
+        # When each group's unchanged offsets were last committed again to keep them from expiring, on the monotonic
+        # clock.
         self._committed_at: dict[str, float] = {}
-        # A periodic pass must not commit after the last pass of a promotion.
-        self._passing = asyncio.Lock()
+        # Passes run one at a time. Otherwise, a slow periodic pass could commit older offsets after a promotion's pass.
+        self._pass_lock = asyncio.Lock()
         self.copied: set[str] = set()
         """The groups that have offsets in mirrored topics."""
         self.ahead: set[str] = set()
@@ -54,8 +62,13 @@ class Groups:
     async def copy(
         self, topics: Iterable[Topic], *, final: bool = False, write: bool = True
     ) -> Problem | None:
-        """Copy the offsets in these topics, and return the first problem. `final` waits for open transactions."""
-        async with self._passing:
+        """Copy the groups' offsets in these topics, and return a problem if any group has failed.
+
+        `final` marks the last pass before a promotion. That pass fails while an open transaction has pending offsets,
+        and also tries the groups that only the target lists. With `write=False`, a pass only updates `copied` and
+        `ahead`.
+        """
+        async with self._pass_lock:
             partitions = _copyable_partitions(topics)
             if not partitions:
                 return None
@@ -160,6 +173,8 @@ class Groups:
         target_offsets = await read_offsets(mirror.target, target_name)
         now = mirror.clock.monotonic()
         needs_renewal = not is_share and now >= self._committed_at.get(name, -math.inf) + _RECOMMIT_S
+        # Both dictionaries are committed. `moved` has the offsets that advance. `unchanged` has those that only get new
+        # metadata or are renewed before they expire.
         moved: dict[Key, Committed] = {}
         unchanged: dict[Key, Committed] = {}
         is_ahead = False
@@ -258,9 +273,11 @@ async def _check_prefixes(source: Cluster, prefixes: Sequence[str]) -> list[Prob
 async def _share_offsets(
     cluster: Cluster, group: str, ends: Mapping[Key, int] | None = None
 ) -> dict[Key, Committed]:
-    """Return a share group's start offsets. `ends` are end offsets from before this call.
+    """Return a share group's start offsets.
 
-    Kafka's start offset can be one acknowledgement old. A group without lag has finished all records below `ends`.
+    The start offset that Kafka reports can be one acknowledgement out of date. `ends` corrects that: it has end offsets
+    that were known before this call. If the group reports no lag, it has finished all records below them, so the result
+    is at least that end.
     """
 
     def read(response: Any) -> dict[Key, Committed]:

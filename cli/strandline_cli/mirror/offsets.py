@@ -1,4 +1,13 @@
-"""Periodic work on the offsets of all partitions: watching both ends, following the log start, saving checkpoints."""
+"""Periodic work on the offsets of all partitions: watching both ends, following the log start, saving checkpoints.
+
+A mirror's copier calls each of these functions at its own interval, separately from copying records:
+
+- `watch_source` reads the source's end offsets, from which the lag is computed.
+- `watch_target` notices when the target's log has changed without this copier.
+- `follow_log_start` deletes the records in the target that the source has deleted.
+- `compare_log_starts` finds the opposite case, in which only the target has deleted records.
+- `save_checkpoints` stores each partition's progress in the target, for the next copier.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +70,8 @@ async def watch_target(mirror: Mirror) -> None:
         if partition.busy or partition.copied != copied:
             continue  # This copier may have moved the end itself during the request.
         if end != copied:
+            # Another copier has appended, or the target has lost records. Forget the position and wake the copy loop,
+            # which verifies the partition again.
             partition.verified_epoch = None
             partition.copied = None
             mirror.work.set()
@@ -111,7 +122,8 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
         return []
     existing = {topic: topic.existing for topic in topics if topic.source and topic.source_settings}
     keys = [partition.key for partitions in existing.values() for partition in partitions]
-    # The target is read first. Otherwise, it could follow a later deletion in the source.
+    # The target is read first. In the other order, both clusters could delete records between the two reads, and it
+    # would look as if only the target had.
     starts = await calls.list_offsets(mirror.target, keys, calls.EARLIEST)
     failures = [start for start in starts.values() if isinstance(start, RequestError)]
 
@@ -153,6 +165,7 @@ async def save_checkpoints(mirror: Mirror) -> None:
         saved, state = partition.saved, partition.state
         if saved is None or not 0 <= now_ms - (saved.saved_ms or 0) < _IDLE_SAVE_MS:
             return True
+        # While the partition has a problem, store the last time at which the source was seen, for the status.
         has_lost_source = partition.tracked.problem is not None and saved.observed_ms != state.observed_ms
         return has_lost_source or any(
             getattr(saved, name) != getattr(state, name) for name in _SAVED_ON_CHANGE

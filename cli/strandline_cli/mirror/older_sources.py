@@ -1,4 +1,11 @@
-"""What the copier must know about sources other than Kafka 4: their settings, and topics without ids. Pure."""
+"""What the copier must know about sources other than Kafka 4: their settings, and topics without ids. Pure.
+
+A mirror's source may be an older Kafka or another product, whose settings can have other names or special values.
+Before Kafka 2.8, topics also have no ids, which makes it harder to notice that a topic was deleted and created again.
+
+A target topic names its source in the setting `mirror.source`, as a cluster id and a topic id. Below, `follows` is the
+value that the target topic has, and `origin` is the value that describes the source's current topic of that name.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from strandline_cluster.topic_config import LONG_MAX
 
 _UNLIMITED: Final = Setting(str(LONG_MAX), is_explicit=False)
 _NO_TOPIC_ID: Final = "A" * 22
-"""The zero id, as `mirror.source` has it."""
+"""The all-zero topic id in base64, which `mirror.source` contains if the source topic has no id."""
 _OLD_FORMATS: Final = ("0.8.", "0.9.", "0.10.")
 
 

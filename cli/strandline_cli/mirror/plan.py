@@ -30,6 +30,8 @@ from strandline_cluster.mirroring import (
     checkpoint_group,
 )
 
+# The copier reads records and settings in both clusters. In the target, it also appends records (Write), deletes old
+# records (Delete), adds partitions (Alter) and changes settings (AlterConfigs).
 _SOURCE_TOPIC_OPERATIONS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
 _TARGET_TOPIC_OPERATIONS: Final = (
     *_SOURCE_TOPIC_OPERATIONS,
@@ -77,6 +79,7 @@ class Plan:
     acls: list[AclRule] = field(default_factory=list)
     deleted_acls: list[AclRule] = field(default_factory=list)
     """Rules of the target that the source lacks. Those of Users stay."""
+    # The number of the source's rules that concern no selected name.
     skipped_acls: int = 0
     users: list[str] = field(default_factory=list)
     """Users in the copied ACLs that have no SCRAM password in the target."""
@@ -129,6 +132,7 @@ async def make_plan(copier: Copier) -> Plan:
         plan.topics.append(_plan_topic(topic, sizes))
         plan.warnings += forecast.warnings(topic, sizes)
     plan.problems += await _check_topic_access(mirror, plan.topics)
+    # The forecast fetches records. Without the permissions, it would only report the same denials again.
     if not any(problem.reason is Reason.ACCESS_DENIED for problem in plan.problems):
         plan.problems += await forecast.stalls(mirror, topics, sizes)
     plan.problems += await _check_log_starts(mirror)
@@ -237,6 +241,7 @@ def _needed_group_access(mirror: Mirror, plan: Plan) -> list[_GroupAccess]:
         PROMOTIONS_GROUP,
         *(checkpoint_group(topic.name) for topic in plan.topics),
     ]
+    # Kafka requires Describe on a group to fetch its offsets, and Read to commit them.
     in_source = [_GroupAccess(mirror.source, group, Operation.DESCRIBE) for group in plan.groups]
     in_target = [_GroupAccess(mirror.target, group, Operation.READ) for group in plan.groups + state_groups]
     return in_source + in_target
@@ -297,6 +302,7 @@ async def _add_acls(copier: Copier, plan: Plan) -> None:
 
 
 async def _check_may_alter_acls(cluster: Cluster) -> list[Problem]:
+    """Check for Alter on the cluster, which Kafka requires for creating and deleting ACLs."""
     response = await cluster.send(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
     return _denials(cluster, "the cluster", response.cluster_authorized_operations, [Operation.ALTER])
 

@@ -1,4 +1,10 @@
-"""The process in a Mirror's pod: it runs a copier with the Mirror's current spec, and reports to its status."""
+"""The process in a Mirror's pod: it runs a copier with the Mirror's current spec, and reports to its status.
+
+A Mirror is the Kubernetes resource that describes which topics to copy from another cluster, and a *copier* does the
+copying. `MirrorPod` polls the resource. It passes a change of `spec.promote` to the running copier, and replaces the
+copier after any other change of the spec. It also publishes the copier's status in the resource, where `strandline
+mirror status` reads it.
+"""
 
 from __future__ import annotations
 
@@ -74,9 +80,10 @@ class MirrorPod:
             logger.info("Mirror %s was deleted; its topics stay as they are", self._mirror.name)
 
     async def _copy(self, mirror: Object) -> Object:
-        """Run one copier, and return the Mirror once it selects something else.
+        """Run one copier until a change of the spec requires a new one, and return the changed Mirror.
 
-        A new copier reports nothing before it has seen the new selection, so no report claims a spec too early.
+        A report names the generation of the spec that it describes. A new copier is not `ready` before it has looked
+        for the newly selected topics, so no report can pair the new generation with the old selection.
         """
         spec = MirrorSpec.from_manifest(mirror)
         copier = self._make_copier(spec)

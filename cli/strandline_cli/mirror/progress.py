@@ -1,4 +1,13 @@
-"""Derives the status of topics and partitions from the copier's state. It sends no requests."""
+"""Derives the status of topics and partitions from the copier's state. It sends no requests.
+
+A *promotion* ends the copy of a topic and makes it writable in the target. Before the promotion, a topic's status shows
+its current lag, its problems, and its *blockers*, which are the conditions that a promotion without `force` (a
+*guarded* promotion) waits for. Afterwards, the status comes from the *final* checkpoints that the promotion has stored,
+and shows what was given up.
+
+Brief failures are retried without being reported. A failure is *lasting* once it has persisted long enough to be shown
+at the time `now`, so `now=math.inf` shows every failure.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +26,7 @@ from strandline_cli.mirror.status import (
     TopicStatus,
 )
 
+# Problems that leave a topic in its normal state. Any other problem marks the topic as stalled.
 _NOT_STALLED: Final = (
     *UNAVAILABLE,
     Reason.DELETED_IN_TARGET,
@@ -84,7 +94,8 @@ def blockers(mirror: Mirror, topic: Topic) -> list[Problem]:
     if topic.source is None:
         return [mirror.problem("source") or Problem(Reason.LAGGING, f"{topic.name}: the lag is unknown")]
     now = mirror.clock.monotonic()
-    # The marker of a transaction may be among the skipped records of a repartition topic. Its records are deleted, too.
+    # Kafka Streams deletes the records of a repartition topic once it has read them, so the copier may miss the marker
+    # that ends a transaction. That transaction's records are deleted too, so it need not block the promotion.
     may_skip = rules.is_repartition_topic(topic.name, topic.settings)
     statuses_with_idle_s = []
     for partition in topic.partitions:
@@ -124,13 +135,13 @@ def _status(
     return PartitionStatus(index, copied, end, stored.observed_ms, lag, open_transaction, problem)
 
 
-def _final(partition: Partition) -> Checkpoint:
+def _final_checkpoint(partition: Partition) -> Checkpoint:
     """Return the checkpoint at the promotion. If a user set `mirror.promoted`, there is only the last regular one."""
     return partition.record if partition.record is not None and partition.record.final else partition.state
 
 
 def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
-    finals = {partition: _final(partition) for partition in topic.partitions}
+    finals = {partition: _final_checkpoint(partition) for partition in topic.partitions}
     partitions = tuple(
         _status(partition.index, final, final.offset, final.open_transaction, None)
         for partition, final in finals.items()
@@ -140,7 +151,11 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
     given_up = _given_up(mirror, topic, finals, partitions, forced=forced)
     problems = []
     if mirror.spec.copy is None:
-        problems = [problem for problem in (topic.mismatch.problem, _still_written(topic, finals)) if problem]
+        problems = [
+            problem
+            for problem in (topic.mismatch.problem, _check_source_still_written(topic, finals))
+            if problem
+        ]
     # The checkpoint of partition 0 has the differences of the whole topic.
     first_checkpoint = next(iter(finals.values()), Checkpoint())
     differences = first_checkpoint.differences or ()
@@ -187,7 +202,7 @@ def _given_up(
     return texts
 
 
-def _still_written(topic: Topic, finals: dict[Partition, Checkpoint]) -> Problem | None:
+def _check_source_still_written(topic: Topic, finals: dict[Partition, Checkpoint]) -> Problem | None:
     """Return a problem if the source has received records since the promotion."""
     ranges = []
     for partition, final in finals.items():

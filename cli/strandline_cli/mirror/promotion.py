@@ -1,12 +1,19 @@
 """Promotes topics. A *promotion* ends the copy of a topic, and makes the topic writable in the target.
 
 A *guarded* promotion waits until the source is idle and completely copied. A *forced* promotion also works without the
-source, and gives up the records that are not copied. All topics of one request wait for each other, because a transaction
-or an application may span them.
+source, and gives up the records that are not copied. A *request* is a `Selector` for a topic name or prefix. All topics
+of one request wait for each other, because a transaction or an application may span them.
 
-Both kinds end with these steps: stop appending, copy the group offsets, compare both sides, store the final checkpoints,
-commit the offsets of `cut-over`, and set `mirror.promoted`. Only the last step has an effect on clients, so a copier that
-is killed earlier starts again.
+Both kinds end with these steps:
+
+1. Stop appending records.
+2. Copy the group offsets a last time.
+3. Compare both clusters, to tell the user what differs.
+4. Store each partition's *final checkpoint*, which records the state at the promotion, in `PROMOTIONS_GROUP`.
+5. Commit the end of the copied records as the offsets of the group `cut-over`.
+6. Set the topic setting `mirror.promoted`, which makes the topic writable.
+
+Only the last step has an effect on clients. If a copier is killed earlier, the next copier simply starts again.
 """
 
 from __future__ import annotations
@@ -42,6 +49,7 @@ _DIFFERENCES_CHARACTERS: Final = 2800
 """The room for differences in a checkpoint, given the default `offset.metadata.max.bytes` of 4,096."""
 _COPY_SETTINGS_S: Final = 2.0
 """How long a promotion lets the copier apply a new setting of the source. Afterwards it only names a difference."""
+# Requests and final checkpoints are group offsets, which expire. They are committed again at this age.
 _RECOMMIT_MS: Final = 3_600_000
 _POLL_S: Final = 0.02
 _TARGET_CHANGED: Final = Problem(Reason.LAGGING, "the target has changed during the promotion")
@@ -54,15 +62,17 @@ class Promotions:
         self._mirror = mirror
         self._topics = topics
         self._groups = groups
+        # The earliest time of the next attempt for each request, on the monotonic clock.
         self._retry_at: dict[Selector, float] = {}
-        self._reading = asyncio.Lock()
+        # Held while `Partition.record` is loaded or stored, so that a slow read cannot overwrite a newer final checkpoint.
+        self._stored_state_lock = asyncio.Lock()
 
     async def read_requests(self) -> None:
         """Read the stored requests and final checkpoints. Raises RequestError."""
         mirror = self._mirror
         if mirror.spec.copy is not None:
             return
-        async with self._reading:
+        async with self._stored_state_lock:
             await self._topics.load()
             stored = await calls.fetch_offsets(mirror.target, PROMOTIONS_GROUP)
             for topic in mirror.topics.values():
@@ -109,7 +119,7 @@ class Promotions:
             is_due = mirror.clock.monotonic() >= self._retry_at.get(request, -math.inf)
             if is_due and self._is_ready(request, topics):
                 await self._attempt(request, topics)
-        await self._keep_records()
+        await self._renew_stored_entries()
 
     async def _notice_promotion(self, topic: Topic) -> None:
         """Find out whether another copier or a user has completed a promotion that has begun."""
@@ -173,7 +183,7 @@ class Promotions:
         has_target_moved = await self._refresh_target_ends(partitions)
         if has_target_moved:
             return _TARGET_CHANGED
-        await self._store(partitions, compared, forced=False, groups_copied=True)
+        await self._store_final_checkpoints(partitions, compared, forced=False, groups_copied=True)
         return await self._set_promoted(request, compared)
 
     async def _promote_with_force(self, request: Selector, topics: list[Topic]) -> Problem | None:
@@ -197,7 +207,7 @@ class Promotions:
 
         # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
         await self._refresh_target_ends(partitions)
-        await self._store(partitions, compared, forced=True, groups_copied=groups_copied)
+        await self._store_final_checkpoints(partitions, compared, forced=True, groups_copied=groups_copied)
         # The final checkpoints are wrong if another copier has appended while they were stored.
         await self._refresh_target_ends(partitions)
         for partition in partitions:
@@ -293,7 +303,7 @@ class Promotions:
                 return blockers[0]
         return None
 
-    async def _store(
+    async def _store_final_checkpoints(
         self, partitions: list[Partition], compared: comparison.Result, *, forced: bool, groups_copied: bool
     ) -> None:
         """Store the final checkpoints. If the target rejects their size, store only the number of the differences."""
@@ -333,14 +343,14 @@ class Promotions:
                 partition.state = final
             await mirror.save(next(iter(finals)).topic)
             return
-        async with self._reading:
+        async with self._stored_state_lock:
             await mirror.store(PROMOTIONS_GROUP, finals)
             for partition, final in finals.items():
                 partition.record = final
         ends = {partition.key: calls.Committed(final.offset) for partition, final in finals.items()}
         await calls.commit_offsets(mirror.target, CUT_OVER_GROUP, ends)
 
-    async def _keep_records(self) -> None:
+    async def _renew_stored_entries(self) -> None:
         """Commit the entries of `PROMOTIONS_GROUP` again before they expire."""
         now_ms = self._mirror.clock.now_ms()
         expiring = {

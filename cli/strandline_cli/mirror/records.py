@@ -1,5 +1,12 @@
 """Moves batches from the source's leaders to the target's.
 
+`Records` is the copy loop of a mirror. It appends only to a *verified* partition, for which `resume` has found where
+the target's log ends and has checked that the source's log continues it. A *chunk* is the run of batches from one fetch
+that is appended to one partition.
+
+The loop starts all work that is due, and then sleeps until more is due or until the event `Mirror.work` is set. Every
+task sets that event when it ends. A partition is `busy` while a task works on it, and goes through these states:
+
     unverified ──resume──▶ verified ──fetch──▶ append ──▶ verified        any failure ──▶ unverified, after a backoff
 
 Each source broker has at most one fetch in flight, and its partitions take turns. A partition is not fetched again until
@@ -31,10 +38,12 @@ _RESUMES_PER_BROKER_PAIR: Final = 2
 _APPEND_TIMEOUT_MS: Final = 5000
 _BACKLOG_WAIT_MS: Final = 500
 """How long a source may take to load records from its bucket."""
+# The time between fetches of a partition that has just had records, and of one that had none.
 _ACTIVE_POLL_S: Final = 0.1
 _IDLE_POLL_S: Final = 0.5
 _UNWATCHED_S: Final = 5.0
 """A topic without an id is verified again after this time without a fetch, because it may have been created again."""
+# The topic setting that the user must raise for each of these errors.
 _TOO_LARGE: Final = {
     ErrorCode.MESSAGE_TOO_LARGE: "max.message.bytes",
     ErrorCode.RECORD_LIST_TOO_LARGE: "segment.bytes",
@@ -136,6 +145,7 @@ class Records:
         self._fetching.remove(broker)
         for partition in partitions:
             partition.busy = False
+        # A large response may have had no room for some partitions. Those are fetched again without the usual pause.
         is_full = sum(len(row.records or b"") for row in rows.values()) >= FETCH_BYTES // 4
         appends: dict[tuple[int, bool], dict[Partition, rules.Chunk]] = {}
         for partition, position in positions.items():
@@ -252,14 +262,14 @@ class Records:
                     broker, AppendMirroredRequest(_APPEND_TIMEOUT_MS, appends)
                 )
                 for (partition, chunk), result in zip(chunks.items(), results, strict=True):
-                    self._finish(partition, chunk, result)
+                    self._record_append_result(partition, chunk, result)
         except RequestError as error:
             self._fail(list(chunks), error)
         self._appends[broker] -= 1
         for partition in partitions:
             partition.busy = partition.appending = False
 
-    def _finish(self, partition: Partition, chunk: rules.Chunk, result: MirroredResult) -> None:
+    def _record_append_result(self, partition: Partition, chunk: rules.Chunk, result: MirroredResult) -> None:
         """Record the result of one partition's append."""
         now = self._mirror.clock.monotonic()
         if result.error_code == ErrorCode.NONE:

@@ -1,4 +1,10 @@
-"""Formats the status of a mirror as the text that the `strandline mirror` commands print."""
+"""Formats the status of a mirror as the text that the `strandline mirror` commands print.
+
+The input is JSON, so the same code can print the status of a local copier and the report that a copier on Kubernetes
+has written into its Mirror resource. The sections after the table list the problems, what a requested promotion (the
+switch of a topic to the target) waits for, what completed promotions have given up, and how the clusters differ. Empty
+sections are left out.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +31,8 @@ def render(status: Json, *, partitions: bool = False) -> str:
     lines += _omissions(status, partitions=partitions)
     lines += _groups_and_acls(status)
     problems = _all_problems(status)
-    lines += _section("Problems", _limited(problems))
-    lines += _section("The promotion waits for", _limited(_other_blockers(topics, problems)))
+    lines += _section("Problems", _problem_lines(problems))
+    lines += _section("The promotion waits for", _problem_lines(_other_blockers(topics, problems)))
     lines += _section("Given up", [text for topic in topics for text in topic.get("givenUp", ())])
     lines += _section("Differences", _differences(topics))
     return "\n".join(lines).rstrip()
@@ -109,7 +115,7 @@ def _partition_table(topics: list[Json]) -> str:
     )
 
 
-def _limited(problems: Iterable[Json]) -> list[str]:
+def _problem_lines(problems: Iterable[Json]) -> list[str]:
     """Return one line for each distinct problem, grouped by reason, with a limit for each reason."""
     by_reason: dict[str, list[str]] = {}
     for reason, message in dict.fromkeys((problem["reason"], problem["message"]) for problem in problems):

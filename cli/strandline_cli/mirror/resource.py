@@ -1,5 +1,8 @@
 """Reads and promotes a Mirror on Kubernetes, for `strandline mirror status` and `promote`.
 
+A Mirror resource describes which topics a *copier* pod copies from another cluster. A *promotion* permanently ends the
+copy of a topic and makes it writable. A `Selector` chooses the topics to promote, by name or by prefix.
+
 The commands do not connect to the copier. They request a promotion in `spec.promote`, and read the *report* that the
 copier writes to `status.copier`. The report of a large mirror lists only some topics, and counts the `omittedTopics`.
 """
@@ -36,9 +39,11 @@ def selected_topics(mirror: Object, selectors: Sequence[Selector]) -> list[dict[
 
 
 def selectors_for(mirror: Object, names: Sequence[str], *, force: bool) -> list[Selector]:
-    """Return the selectors for a command's arguments. A name that no topic has is a prefix. Raises CommandError.
+    """Return the selectors for a command's arguments, or one for all topics if there are none. Raises CommandError.
 
-    If the report does not list all topics, only a prefix of `spec.topics` counts as one, because a promotion is permanent.
+    An argument is a topic name if the report lists that topic, and otherwise a prefix. An incomplete report needs more
+    care: `orders` may be an omitted topic, and treating it as a prefix would permanently promote `orders-eu` too. In
+    that case, an argument counts as a prefix only if `spec.topics` has that prefix.
     """
     report = report_of(mirror)
     listed = {topic["name"] for topic in report.get("topics", ())}
