@@ -1,7 +1,9 @@
-"""Decides what outdated CRDs mean for a Cluster. Pure.
+"""Decides whether outdated CRDs are only a warning for a Cluster, or must keep it from starting. The module does no I/O.
 
-Missing kinds and fields (`crd_gaps`) are a warning. Only a new Cluster with a bucket waits, and only for a field in
-`UNSAFE_TO_LOSE`. The controller then creates no ClusterState, so neither brokers nor a restore start.
+The API server drops the fields that its CRDs lack (see `crd_gaps`), so the operator cannot tell whether a manifest had
+them. Usually the Cluster runs anyway and reports a warning. A new Cluster with a bucket is the exception, because a
+dropped field could make it upload unencrypted records or skip a restore. If the CRD lacks a field in `UNSAFE_TO_LOSE`,
+the controller creates no ClusterState for such a Cluster, so neither brokers nor a restore start.
 """
 
 from __future__ import annotations

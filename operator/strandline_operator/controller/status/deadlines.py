@@ -1,7 +1,8 @@
-"""Carries the deadlines of a Cluster's problems across the moments in which its pods have not been observed. Pure.
+"""Keeps the deadlines of a Cluster's problems correct while the operator restarts or applies a new spec.
 
-A problem with a deadline becomes `Stalled` when it has lasted too long (`conditions.stall_time_ms`). The time is stored in
-a condition or in a pod, so the operator keeps no timer.
+Some problems, such as a pod that does not start, are normal for a while. Such a problem has a deadline, after which the
+Cluster is `Stalled` instead of `Reconciling` (see `conditions.stall_time_ms`). The deadline is computed from a time that
+a condition or a pod stores, so it survives a restart of the operator. The module does no I/O.
 """
 
 from __future__ import annotations

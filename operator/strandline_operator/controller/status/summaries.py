@@ -45,12 +45,18 @@ from strandline_operator.controller.world import TopicSets, World
 
 _NO_READY_POD: Final = Problem(Reason.WAITING_FOR_BROKERS, "the bootstrap Service has no ready pod yet")
 _NAMED_BROKERS: Final = 5
+"""The number of brokers whose stuck transactions one message quotes."""
 
 
 def topic_status(
     world: World, topic: Topic, sets: TopicSets | None, problems: Sequence[Problem], factor: int | None
 ) -> dict[str, Any]:
-    """Return the status of a Topic. `factor` is its target replication factor, if it has one."""
+    """Return the complete new status of a Topic.
+
+    `sets` holds the topic's PartitionSets, or is None if there are none. `problems` are those that the caller has found,
+    and this function adds the problems of the partitions. `factor` is the replication factor that the topic is moving
+    to, or None if its replicas are left alone.
+    """
     status: dict[str, Any] = {"observedGeneration": topic.meta.generation, "topicName": topic.topic_name}
     all_problems = list(problems)
     if any(problem.reason is Reason.PARTITIONS_LOST for problem in all_problems):
@@ -59,6 +65,7 @@ def topic_status(
         if loss is not None:
             status["offline"] = lost_topics.offline_count(world, loss)
     elif sets is not None and sets.head.slice_index == 0:
+        # The first PartitionSet is created last, so the creation of the topic is complete.
         counts = count(sets, world, factor)
         all_problems += partition_problems(counts)
         all_problems += topic_problems(world.tier_problems.get(sets.topic_id, ()))
@@ -88,7 +95,11 @@ def topic_status(
 
 
 def recorded_partitions(topic: Topic) -> dict[str, Any]:
-    """Return the fields that a new status must keep. Without them, lost partitions would be created again, empty."""
+    """Return the topic id and the partition count from a Topic's current status, which a new status must keep.
+
+    These fields are the evidence that the topic has existed. If its PartitionSets disappeared and the fields were gone
+    too, the operator would create the topic again, empty, instead of reporting the loss.
+    """
     return {key: topic.status[key] for key in ("topicId", "partitions") if key in topic.status}
 
 
@@ -226,10 +237,11 @@ def _access_problems(world: World) -> Iterator[Problem]:
 
 
 def _bootstrap_problems(world: World, cluster: Cluster) -> list[Problem]:
-    """Return why the bootstrap address may lead to no broker.
+    """Return the problem if clients may find no broker at the bootstrap address.
 
-    Until the pods have been observed, a Cluster may stay ready but cannot become ready, because the Leases of a deleted
-    Cluster with the same name still look alive.
+    Live Leases alone do not prove that brokers run, because the Leases of a deleted Cluster with the same name still
+    look alive. Until the operator has observed the pods, a Cluster that was ready therefore stays ready, but no other
+    becomes ready.
     """
     if not world.bootstrap_ready:
         return [_NO_READY_POD]

@@ -46,7 +46,9 @@ class Sizing(NamedTuple):
     """The number of replicas that new partitions get now, and their target if they have one."""
 
     factor: int
+    """May be below the target while some brokers accept no replicas."""
     default: DefaultFactor | None = None
+    """The target to grow to later, or None if the topic has a fixed number of replicas."""
 
     @property
     def counted_replicas(self) -> int:
@@ -55,7 +57,11 @@ class Sizing(NamedTuple):
 
 
 def cluster_default(world: World) -> DefaultFactor:
-    """Return the default of new topics, before it is capped at the number of brokers."""
+    """Return the default of new topics, before it is capped at the number of brokers.
+
+    Brokers announce a default replication factor in their Leases. If the live brokers disagree, the highest value is
+    considered.
+    """
     leases = (world.leases[broker_id] for broker_id in world.live_by_id if broker_id in world.leases)
     announced = max((lease.default_replication_factor for lease in leases), default=0)
     return default_factor(world.cluster, announced)
@@ -87,12 +93,12 @@ def size_new_topic(world: World, topic: Topic, config: Mapping[str, str], assign
     assert world.cluster is not None
     if topic.declares_replicas:
         return Sizing(topic.replicas)
-    own_minimum = min_insync_replicas(topic.config)
+    declared_min_isr = min_insync_replicas(topic.config)
     if assignment:
         first_partition = min(assignment)
         factor = min(len(assignment[first_partition]), world.cluster.replicas)
-        return Sizing(max(factor, own_minimum))
-    default = cluster_default(world).capped(max(world.cluster.replicas, own_minimum))
+        return Sizing(max(factor, declared_min_isr))
+    default = cluster_default(world).capped(max(world.cluster.replicas, declared_min_isr))
     return _size_for_target(world, default, min(_required_brokers(topic, config), default.replicas))
 
 
@@ -107,15 +113,17 @@ def size_new_partitions(
 
 
 def _required_brokers(topic: Topic, config: Mapping[str, str]) -> int:
-    """Return the `min.insync.replicas` below which a topic must not start.
+    """Return the number of brokers without which a topic must not start, which is its `min.insync.replicas`.
 
-    A client cannot see a Topic's conditions, so the Cluster's minimum also applies to its topics. A manifest starts below
-    that minimum, with a warning, so that a sync does not block.
+    A topic that a Kafka client creates must meet the minimum in `config`, which includes the Cluster's default, because
+    the client would never see a warning in the Topic's conditions. A topic from a manifest must meet only the minimum
+    that it declares itself. It starts with a warning, so that it does not block a GitOps sync.
     """
     return min_insync_replicas(config if topic.created_by_kafka_admin else topic.config)
 
 
 def _size_for_target(world: World, default: DefaultFactor, required: int) -> Sizing:
+    """Return as many replicas of the target as brokers accept now, but at least `required`."""
     return Sizing(max(required, min(default.replicas, len(world.usable))), default)
 
 

@@ -1,4 +1,9 @@
-"""Finds the topic that fills a full volume. Only such a topic gets a shorter retention early (design 4.5). Pure.
+"""Finds the topic that has filled a broker's volume (design 4.5). The module does no I/O.
+
+A shorter retention normally waits for a grace period (see `pending_retention`). If a volume is full, however, deleting
+records may be the only way to accept writes again. The topic that fills the volume, its *filler*, then gets its shorter
+retention at once. That cannot be undone, so no topic is chosen when the cause is in doubt. A topic that can be
+*offloaded*, which means that uploads to the bucket free its space, is never chosen either.
 
 A topic's *local bytes* are those that must stay on a volume: all bytes of a topic that cannot be offloaded, and otherwise
 the bytes that await their upload. All partitions of a topic are assumed to be equally large.
@@ -45,12 +50,12 @@ def _filler_of(world: World, broker_id: int) -> TopicSets | None:
         return None
     topics = world.inventory.by_id
     largest = topics[max(local_bytes, key=local_bytes.__getitem__)]
-    of_other_tenants = sum(
+    other_tenants_bytes = sum(
         byte_count
         for topic_id, byte_count in local_bytes.items()
         if topics[topic_id].namespace != largest.namespace
     )
-    is_shared = of_other_tenants > _MAX_SHARE_OF_OTHER_TENANTS * sum(local_bytes.values())
+    is_shared = other_tenants_bytes > _MAX_SHARE_OF_OTHER_TENANTS * sum(local_bytes.values())
     return None if is_shared or _can_be_offloaded(world, largest) else largest
 
 

@@ -1,7 +1,10 @@
-"""Creates a Cluster's internal topics, once and permanently. Pure.
+"""Creates a Cluster's internal topics and raises their replication factor as brokers arrive. The module does no I/O.
+
+Like any topic, an internal topic is stored in *slices*: PartitionSet objects with a range of partitions each. Slice 0
+makes the topic visible to clients, so it is created only after all other slices exist.
 
 `__consumer_offsets` is created with the Cluster. `__transaction_state` and `__share_group_state` are created when a broker
-reports their first use in the ClusterState, because most clusters never need them. Slice 0 is created last.
+reports their first use in the ClusterState, because most clusters never need them.
 
 No Topic may have these names, so decisions about Topics never touch them, but elections do. The partition count never
 changes, because it determines where each group and transactional id is stored. The replication factor only grows, with the
@@ -71,17 +74,19 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
     except InvalidTopicConfig:
         return outcome  # The Cluster's status already reports the error.
     for topic in wanted:
-        _decide_one(world, topic, placer, outcome)
+        _decide_internal_topic(world, topic, placer, outcome)
     return outcome
 
 
-def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome) -> None:
+def _decide_internal_topic(
+    world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome
+) -> None:
     """Add the writes and problems of one internal topic to `outcome`."""
     if find_loss(world, wanted.name) is not None:
         return
     sets = world.live_sets(wanted.name)
     present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
-    # Slice 0 is created last.
+    # Slice 0 is created last, so it proves that the creation has finished. So does a partition count in the status.
     is_created = 0 in present or bool(outcome.partition_counts.get(wanted.name))
     if sets is not None and is_created:
         outcome.partition_counts[wanted.name] = sets.partition_count
@@ -90,7 +95,7 @@ def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: In
     elif world.settled and len(world.usable) >= wanted.required_brokers:
         outcome.actions += _create(world, wanted, present, placer)
     elif _open_brokers(world) < wanted.required_brokers:  # The status already names brokers that are down.
-        subject = f"{_users_of(wanted.name)} wait, because {wanted.name}"
+        subject = f"{_feature_that_needs(wanted.name)} wait, because {wanted.name}"
         outcome.problems.append(missing_brokers(world, subject, wanted.required_brokers))
 
 
@@ -119,6 +124,7 @@ def _available_factor(world: World, wanted: InternalTopic) -> int:
 
 
 def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
+    """Yield the writes that bring `min.insync.replicas` up to date. The other settings stay as they were created."""
     min_isr = {key: text for key, text in wanted.config.items() if key == "min.insync.replicas"}
     for slice_ in sets.slices:
         config = {**slice_.config, **min_isr}
@@ -146,5 +152,6 @@ def _create(
     return tuple(actions)
 
 
-def _users_of(name: str) -> str:
+def _feature_that_needs(name: str) -> str:
+    """Return the name, for messages, of the Kafka feature that cannot work without this internal topic."""
     return {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(name, "consumer groups")

@@ -1,4 +1,9 @@
-"""The lifecycle of one Topic: creation, configuration, growth, deletion and undelete. Pure.
+"""Decides the next step in the life of one Topic object: creation, configuration, growth, deletion or undelete.
+
+`decide_topic` compares a Topic with `World`, the controller's snapshot of the cluster, and returns the writes to make
+and the problems to report. It does no I/O. The Kafka topic itself is stored in *slices*, which are PartitionSet objects
+with a range of partitions each. A topic is *served* while clients can see it. An *heir* is another Topic that declares
+the same topic, as after a rename.
 
     (no Topic) ──apply──▶ finalizer set ──▶ slices created ──▶ served ◀──────────────┐
                                                                  │                   │ re-applied: adopted
@@ -192,9 +197,11 @@ def _conflict_message(topic: Topic, owner: Topic) -> str:
 
 
 def prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
-    """Return the write that must precede all others: the finalizer, and the values of an adopted or undeleted topic.
+    """Return the write that must precede all others, or None if the Topic is already prepared.
 
-    Both are one write, so a Topic with the finalizer has adopted its topic, and a setting that it omits later is unset.
+    The write adds the finalizer. If the Topic adopts or undeletes a topic, the same write copies the values that the
+    Topic omits into its spec (see `adoption`). A Topic with the finalizer has therefore finished its adoption, and a
+    setting that is missing from its spec later was removed on purpose.
     """
     is_new = TOPIC_FINALIZER not in topic.meta.finalizers
     patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
@@ -526,9 +533,11 @@ def _reserve_partitions(
     *,
     is_undelete: bool = False,
 ) -> bool:
-    """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's.
+    """Reserve capacity for new or undeleted partitions in `placer`, so that later Topics of this pass cannot use it too.
 
-    Return whether the capacity is available. If not, add the reason to `problems`.
+    The limits of `tenant` apply if there is one. `factor` is the number of replicas that each partition counts toward
+    the cluster's limit, or None to skip that limit, as an undelete does. Return whether the capacity is available. If
+    not, add the reason to `problems`.
     """
     if tenant is not None:
         rejection = placer.tenant_rejection(tenant, added, is_undelete=is_undelete)
@@ -608,7 +617,8 @@ def _decide_delete_policy(world: World, topic: Topic, sets: TopicSets) -> Outcom
 
     deadline_ms = ownership.heir_deadline_ms(topic)
     if deadline_ms is None:
-        # An heir precedes the deletion here, and a watch delivers the changes of one namespace in order.
+        # This Topic does not wait for an heir. A watch delivers the changes of one namespace in order, so an heir that was
+        # created before the deletion would already have been found above.
         outcome.actions += _mark_deleted(world, topic, sets)
     elif world.now_ms < deadline_ms:
         return Outcome(problems=[ownership.waiting_for_heir(topic, deadline_ms)], wake_at_ms=deadline_ms)
@@ -626,6 +636,7 @@ def release_only(topic: Topic) -> Iterator[Action]:
 
 
 def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Patch]:
+    """Yield the writes that hide a topic from clients and start its grace period. The records stay until `purges` acts."""
     try:
         grace_ms = parse_duration_ms(topic.deletion_grace_period)
     except ValueError:  # A store without a schema accepted the value.
@@ -661,6 +672,7 @@ def add_finalizer(topic: Topic) -> Patch:
 
 
 def _release(topic: Topic, notice: Notice | None) -> Patch:
+    """Return the write that removes the finalizer, which lets Kubernetes finish deleting the Topic."""
     current = list(topic.meta.finalizers)
     remaining = [name for name in current if name != TOPIC_FINALIZER]
     return Patch(

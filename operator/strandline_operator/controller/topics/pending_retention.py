@@ -1,4 +1,9 @@
-"""Delays the changes of a topic that delete records earlier, so that a revert can undo them (design 4.5). Pure.
+"""Delays a change that would delete a topic's records sooner, so that a mistake can be reverted (design 4.5).
+
+For example, a typo lowers `retention.ms` from a week to a minute. Brokers would delete the records at once, so the
+change first waits for the Cluster's `spec.retentionGracePeriod`. An *approval* is an annotation that names the new value
+and skips the wait. Brokers read a topic's settings from its *slices* (PartitionSet objects), and the *record* below is a
+`PendingChange`, not a Kafka record. The module does no I/O.
 
 The slices keep the former values during the grace period, so no broker sees a delayed value. An annotation on the first
 slice records the delayed values and the deadline:
@@ -71,7 +76,11 @@ class RetentionDecision:
 def decide_retention(
     world: World, topic: Topic, sets: TopicSets, config: dict[str, str], volume_fillers: Collection[UUID]
 ) -> RetentionDecision:
-    """Decide which of the settings in `config` an existing topic gets now. `volume_fillers` never wait."""
+    """Decide which of the wanted settings in `config` an existing topic gets now, and which must wait.
+
+    `volume_fillers` holds the ids of the topics that fill a full volume (see `full_volumes`). Their changes apply at
+    once, because the broker needs the space.
+    """
     stored = PendingChange.parse(sets.head.pending_retention)
     if stored is None and sets.head.config == config:
         return RetentionDecision(config)  # This is the usual case.
@@ -129,7 +138,8 @@ def _delayed_settings(
     `compact`, but it does while the former policy `delete` stays in effect.
     """
     delayed: set[str] = set()
-    for _ in wanted:  # Each round adds at least one setting, or changes nothing.
+    # Each iteration delays at least one more setting or changes nothing, so one iteration per setting is enough.
+    for _ in wanted:
         candidate = {name: current[name] if name in delayed else value for name, value in wanted.items()}
         delayed |= shortened_settings(current, candidate).difference(approved)
     return frozenset(Setting(name, wanted[name]) for name in delayed)

@@ -1,4 +1,7 @@
-"""Decides when deleted topics are purged. Pure.
+"""Decides when deleted topics are purged, which removes their records permanently. The module does no I/O.
+
+A topic's *slices* are the PartitionSet objects that store it. A *hold* is the state during a recovery in which the
+stored objects may be outdated, so no new purge starts.
 
 A deleted topic is hidden, and can be undeleted until its grace period ends (see `lifecycle`). Its purge has two steps. The
 controller first records the topic's id in `ClusterState.purgedTopicIds`, which lets brokers delete the records. A later
@@ -47,22 +50,22 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
     early = None
     if world.full_brokers and not due and world.state is not None:
         early = _longest_deleted(world)
-    reasons: tuple[Notice, ...] = ()
+    notices: tuple[Notice, ...] = ()
     if early is not None:
         due = [(early.topic_name, early.topic_id)]
         message = (
             f"disks of brokers {sorted(world.full_brokers)} are full: topic {early.topic_name} ({early.topic_id}), deleted "
             f"{format_time(early.deleted_at_ms)}, is purged now instead of after {format_time(early.purge_at_ms)}"
         )
-        reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
+        notices = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
     displaced = _displaced(world, placer, {topic_id for _, topic_id in due})
     if displaced:
         due += [(sets.topic_name, sets.topic_id) for sets in displaced]
         names = first_names([sets.topic_name for sets in displaced])
         message = f"deleted topics exceed the limit on hidden partitions; these are purged early: {names}"
-        reasons += (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
+        notices += (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
     if due and world.state is not None:
-        actions.append(_record_purged(world.state, [topic_id for _, topic_id in due], reasons))
+        actions.append(_record_purged(world.state, [topic_id for _, topic_id in due], notices))
     return actions, early is not None
 
 
@@ -77,7 +80,11 @@ def _delete_purged(sets: TopicSets) -> Iterator[Action]:
 
 
 def _displaced(world: World, placer: Placer, due: set[UUID]) -> list[TopicSets]:
-    """Return the deleted topics that must make room for this pass's new partitions (design section 6.3)."""
+    """Return the deleted topics to purge early, so that the partitions created in this pass have room (design 6.3).
+
+    The partitions of deleted topics are hidden but still use the brokers' resources, so their number is limited. The
+    topics in `due` are being purged anyway and do not count.
+    """
     if not placer.new_partitions:
         return []
     deleted = world.inventory.deleted
@@ -89,12 +96,12 @@ def _displaced(world: World, placer: Placer, due: set[UUID]) -> list[TopicSets]:
     if placer.room.fits_hidden(partitions, replicas):
         return []
     # Two partitions are purged for each new one, so an excess shrinks gradually instead of all at once.
-    floor = partitions - 2 * placer.new_partitions
+    min_hidden_partitions = partitions - 2 * placer.new_partitions
     displaced = []
     # The namespace with the most hidden partitions loses its topics first, beginning with the earliest deleted.
     hidden.sort(key=lambda sets: (-hidden_by_namespace[sets.namespace], sets.deleted_at_ms, sets.topic_id))
     for sets in hidden:
-        if partitions <= floor or placer.room.fits_hidden(partitions, replicas):
+        if partitions <= min_hidden_partitions or placer.room.fits_hidden(partitions, replicas):
             break
         if not world.may_be_undeleted(sets) and not _is_being_undeleted(world, sets):
             displaced.append(sets)
@@ -136,6 +143,7 @@ def _longest_deleted(world: World) -> TopicSets | None:
 
 
 def _record_purged(state: ClusterState, due: list[UUID], notices: tuple[Notice, ...]) -> Patch:
+    """Return the write that adds the ids in `due` to the ClusterState, which keeps only the last `MAX_PURGED_IDS` ids."""
     before = [str(topic_id) for topic_id in state.purged_topic_ids]
     after = [*before, *map(str, due)][-MAX_PURGED_IDS:]
     path = "/spec/purgedTopicIds"

@@ -1,7 +1,12 @@
-"""The Cluster's part of `spec.retentionGracePeriod`: the period in effect, its conditions and its approvals. Pure.
+"""Decides which value of a Cluster's `spec.retentionGracePeriod` is in effect (design 4.5). The module does no I/O.
 
-One commit could remove the period and shorten a retention. So the ClusterState records the period, and a shorter one waits
-for the recorded one (design 4.5). `pending_retention` applies the period to each topic.
+The grace period is the time for which a shorter retention waits, so that a mistake can be reverted before records are
+deleted. `pending_retention` applies it to each topic. A single commit could defeat this protection by removing the
+period and shortening a retention together. The ClusterState therefore records the period in effect. A longer period
+applies at once, but a shorter one must first wait for the recorded period.
+
+An *approval* is an annotation with which an administrator skips a wait. This module removes the Cluster's approvals once
+they have been used.
 """
 
 from __future__ import annotations
@@ -59,9 +64,11 @@ def effective_period_ms(world: World) -> int:
 
 
 def older_brokers(world: World) -> list[int]:
-    """Return the brokers that cannot approve the changes of Kafka clients.
+    """Return the ids of the brokers whose version is too old for the grace period.
 
-    `World.format_version` is low while no broker has registered, which would skip the period in a restored cluster.
+    Such a broker cannot approve the changes that Kafka clients request, so the period is not applied while one exists.
+    This function reads the Leases instead of `World.format_version`, because that value is also low while no broker has
+    registered. A restored cluster would then skip the period.
     """
     return sorted(broker_id for broker_id, lease in world.leases.items() if lease.format_version < FORMAT_8)
 
@@ -100,6 +107,7 @@ def decide_period(world: World, delayed_topics: Collection[str], *, uses_approva
 
 
 def _next_record(world: World, cluster: Cluster, stored: RecordedPeriod) -> RecordedPeriod:
+    """Return what the ClusterState should record now: the period in effect, and any shorter period that waits."""
     declared_ms = cluster.retention_grace_period_ms
     if world.recovery.is_held:
         # The Cluster may come from an old backup. A shorter period starts to wait when the hold has ended.

@@ -1,4 +1,12 @@
-"""Creates and changes the slices (PartitionSets) of a topic, and places their partitions. Pure."""
+"""Creates and changes the slices of a topic, and chooses the brokers for their partitions. The module does no I/O.
+
+A *slice* is a PartitionSet object that stores up to `SLICE_SIZE` consecutive partitions of one topic. Slice 0 makes the
+topic visible to clients, so it is created last.
+
+A *pass* is one run of the controller over a snapshot of the cluster, and may create many topics. The snapshot does not
+show the writes of the pass itself, so every topic would choose the same brokers and claim the same free capacity. All
+decisions of a pass therefore share one `Placer`, which counts what has been handed out so far.
+"""
 
 from __future__ import annotations
 
@@ -99,15 +107,15 @@ class Placer:
             has_live_broker = not live.keys().isdisjoint(replicas)
             return has_live_broker and self._world.closed.isdisjoint(replicas)
 
-        fixed = {
+        user_placed = {
             number: placement.new_partition(chosen[number], dict(live))
             for number in numbers
             if is_usable(chosen.get(number, ()))
         }
-        for state in fixed.values():
+        for state in user_placed.values():
             self.load.count(state.replicas)
-        others = iter(self.place(len(numbers) - len(fixed), factor, near))
-        return [fixed[number] if number in fixed else next(others) for number in numbers]
+        others = iter(self.place(len(numbers) - len(user_placed), factor, near))
+        return [user_placed[number] if number in user_placed else next(others) for number in numbers]
 
     def add_replicas(self, replicas: tuple[int, ...], factor: int) -> tuple[int, ...]:
         """Return `replicas`, extended to `factor` with the least loaded brokers. Raises NotEnoughBrokers."""

@@ -1,5 +1,9 @@
 """The users controller: it gives each User a password, a SCRAM credential, and its ACLs, quota and group configs.
 
+A *pass* is one reconciliation of all Users of a Cluster. The Users are handled together, because their usernames and
+groups may conflict. A *plan* is what one User should have, and to *enforce* the plans is to store them where brokers
+read them: in AccessRules objects and in the credentials Secret.
+
 `UserController` is level-triggered. It runs a pass when a User or the Cluster changes, after a failure, and once a minute.
 It also runs one when another writer deletes or edits a User's AccessRules or the credentials Secret.
 `user_plans` and `group_plans` make the decisions, `user_writes` stores them, and `user_passwords` handles the passwords.
@@ -81,8 +85,10 @@ from strandline_operator.controller.users.user_writes import (
 logger = logging.getLogger(__name__)
 
 RESYNC_S: Final = 60.0
+"""The time between passes when nothing changes."""
 _CREDENTIALS_CHECK_S: Final = 5.0
 _MAX_RETRY_S: Final = 15.0
+"""The longest wait before a failed pass is retried."""
 # Secrets are not watched, and the Secret with a password often arrives shortly after its new User.
 _SOURCE_EXPECTED_MS: Final = 300_000
 # How long a pass waits for the first list of Users in newly allowed namespaces.
@@ -454,6 +460,7 @@ class UserController:
         return await for_each(keys, lambda key: self._login(enforcement, key, connection))
 
     async def _with_ca(self, connection: Connection, namespace: str) -> Connection:
+        """Return the connection with its CA certificate, or with an `obstacle` that says why the certificate is missing."""
         place = f"Secret {connection.tls_secret}"
         try:
             certificate = await self._passwords.ca_certificate(namespace, connection.tls_secret)
@@ -470,6 +477,11 @@ class UserController:
         return connection._replace(ca_certificate=certificate)
 
     async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Problem) -> Login:
+        """Bring one User's password up to date, and return its credential and any problem.
+
+        `connection` is a `Problem` if clients with a password cannot connect. The User then gets no first credential,
+        but an existing credential still follows its password.
+        """
         plan = enforcement.plans[key]
         assert plan.user is not None, "only an existing User may have a credential"
         current = enforcement.stored.credential_of(key, plan.user.uid)
@@ -555,7 +567,11 @@ def _is_unchanged(before: Plan | None, now: Plan) -> bool:
 
 
 def _due_reports(plans: Mapping[str, Plan]) -> list[str]:
-    """Return the keys of the Users whose status may be written in this pass."""
+    """Return the keys of the Users whose status may be written in this pass.
+
+    A namespace with many newly rejected Users gets only `_REJECTIONS_PER_PASS` of these statuses in one pass, because
+    each status takes a request. The other Users follow in later passes.
+    """
     rejections: Counter[str] = Counter()
     due = []
     for key, plan in plans.items():

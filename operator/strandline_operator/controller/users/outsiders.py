@@ -1,7 +1,11 @@
-"""Rejects the Topics and Users that refer to a Cluster which does not accept their namespace.
+"""Rejects *outsiders*: the Topics and Users that refer to a Cluster which does not accept their namespace.
 
-No controller of that Cluster watches such a namespace. A rejected Topic loses its finalizer at once, without any change to
-its records, so that it never blocks the deletion of its namespace.
+A Cluster accepts Topics from the namespaces of its tenants. It accepts Users from tenants that have a name prefix, and
+from the namespaces in `spec.allowedNamespaces`. The Cluster's controllers watch no other namespace, so without this
+module an outsider would never get a status that says what is wrong.
+
+A rejected Topic loses its finalizer at once, without any change to its records, so that it never blocks the deletion of
+its namespace.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from strandline_operator.controller.users.controller import write_status
 from strandline_operator.controller.world import World
 
 _USER_FIELDS = "spec.tenants (spec.allowedNamespaces would let this namespace grant itself every permission)"
+"""The end of the advice to a rejected User: the field of the Cluster that should list its namespace."""
 
 
 async def reject_outsiders(
@@ -91,7 +96,7 @@ async def _reject_topics(
     store: ClusterStore, address: str, problem: Problem, now_ms: int, *, has_brokers: bool
 ) -> bool:
     """Write the problem to the Topics that refer to the Cluster `address`. Return False after a conflict."""
-    is_done = True
+    is_free_of_conflicts = True
     objects, _ = await store.list(TOPIC)
     for obj in objects:
         with contextlib.suppress(NotFound, *MALFORMED):
@@ -109,8 +114,8 @@ async def _reject_topics(
                 for action in release_only(topic):
                     await write(store, action)
             except Conflict:
-                is_done = False
-    return is_done
+                is_free_of_conflicts = False
+    return is_free_of_conflicts
 
 
 async def report_to_users(

@@ -1,4 +1,12 @@
-"""Applies the rules of `cluster.tenancy` in a decision: it records grants and owners, and reports on tenants. Pure."""
+"""Applies the rules of `strandline_cluster.tenancy` to a snapshot of the cluster, and reports on tenants.
+
+A *tenant* is another namespace that may have Topics and Users in the Cluster, within a name prefix and within limits. A
+*grant* gives a namespace its prefix, and the ClusterState records the grants so that brokers apply them too. A topic's
+*owner* is recorded in its first PartitionSet and says which tenant the topic belongs to. A *foreign* Topic is one that
+is outside the Cluster's namespace.
+
+The module does no I/O. Its functions return writes, problems and status fields to the controller.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +31,7 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 _NAMED_NAMESPACES: Final = 5
+"""The number of namespaces that one message lists."""
 
 
 def record_grants(world: World) -> list[Action]:
@@ -85,7 +94,11 @@ def remove_superseded(topic: Topic) -> Iterator[Action]:
 
 
 def qualify(action: Action, topic: Topic) -> Action:
-    """Address the writes and notices that concern a tenant's Topic to its namespace."""
+    """Return the action with the Topic's namespace filled in, if the Topic belongs to a tenant.
+
+    Actions and their notices go to the Cluster's namespace by default. Only those that concern the Topic object itself
+    are redirected, because PartitionSets always stay in the Cluster's namespace.
+    """
     if not topic.is_foreign:
         return action
     namespace = topic.foreign_namespace
@@ -129,7 +142,11 @@ def tenant_statuses(world: World) -> list[dict[str, Any]]:
 
 
 def unlisted(world: World) -> list[str]:
-    """Describe the objects outside the Cluster's namespace that the operator needs and has not listed."""
+    """Describe the objects outside the Cluster's namespace that the operator needs and has not listed.
+
+    Until this list is empty, the snapshot may lack some Topics, so a caller must not conclude that a Topic does not
+    exist.
+    """
     descriptions = []
     if world.namespaces is None and tenancy.uses_selectors(world.cluster):
         descriptions.append("Namespaces")

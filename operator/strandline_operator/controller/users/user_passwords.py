@@ -48,6 +48,7 @@ KEYS_WITH_PASSWORD: Final = ("password", "sasl.jaas.config", "client.properties"
 LABEL_PASSWORD_SOURCE: Final = "strandline.io/password-source"  # noqa: S105 - the name of a label
 SCRAM_SHA_256: Final = ScramMechanism.SHA_256
 _MECHANISM: Final = ScramMechanism.SHA_512
+"""The mechanism for which every credential has keys. SHA-256 keys are added only if a listener offers that mechanism."""
 # In the settings of a copy, this precedes `<name>/<key>` of the source. No username contains an equals sign.
 _SOURCE_MARK: Final = " source="
 # 190 bits, in letters that need no quotes anywhere.
@@ -272,7 +273,7 @@ async def _credential(
         if current is not None and await _is_outdated_copy(password, current):
             if not may_write:
                 return current
-            password = ""
+            password = ""  # Discard the stale copy, so that a new password is generated below.
     if password and has_current_settings:
         return await _derive(user, connection, stored.version, password, reusable)
     if not may_write:
@@ -308,8 +309,13 @@ async def _is_revoked_copy(passwords: Passwords, user: User, stored: StoredPassw
 
 
 async def _is_outdated_copy(password: str, current: UserEntry) -> bool:
-    """Return whether the User's former source replaced `password` while the copy could not be written."""
-    if not password_version(current).endswith("/"):  # `_SuppliedPassword` describes the version.
+    """Return whether `password`, from the User's own Secret, is a stale copy that must not become valid again.
+
+    This happens if a source changed its password while the copy could not be written, and the User then stopped naming
+    the source. The credential `current` has followed the source, so it does not verify the stale password.
+    """
+    # The version ends with a slash only if the password came from a source and no copy was written (`_SuppliedPassword`).
+    if not password_version(current).endswith("/"):
         return False
     users, _ = stored_users([(current.name, current.credentials)], secrets.token_bytes())
     return not await asyncio.to_thread(users.find(current.name, _MECHANISM).credential.verifies, password)
@@ -326,6 +332,7 @@ async def _own_secret(passwords: Passwords, user: User, connection: Connection) 
 
 
 def _settings_id(user: User, connection: Connection) -> str:
+    """Return a text that changes whenever the client settings must be written again. It does not contain the password."""
     settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
     return f"{settings} {_digest(connection.ca_certificate)}" if connection.ca_certificate else settings
 
@@ -346,7 +353,11 @@ def _has_all_keys(credential: UserEntry, connection: Connection) -> bool:
 async def _derive(
     user: User, connection: Connection, version: str, password: str, reusable: UserEntry | None
 ) -> UserEntry:
-    """Return a credential. `reusable` is for the same password, which is needed only for the keys that it lacks."""
+    """Return a credential with SCRAM keys for each mechanism that the listeners need.
+
+    `reusable` is an existing credential for the same password, or None. Its keys are kept, so `password` may be empty if
+    no key is missing. Deriving a key is slow by design, and therefore runs in a thread.
+    """
     keys = {}
     for mechanism in _mechanisms(connection):
         if reusable is not None and mechanism in reusable.credentials:
@@ -463,6 +474,11 @@ class _SuppliedPassword:
         return Login(credential, self._copy_problem)
 
     async def _find_copy(self) -> None:
+        """Read the metadata of the copy, and record whether the copy may be written or why not.
+
+        The copy would have the User's name. If the source has that name, there is no copy, because a source is never
+        changed.
+        """
         if self._reference.name == self._user.name:
             return
         try:
@@ -490,7 +506,10 @@ class _SuppliedPassword:
         self._copy_problem = problem
 
     async def _revoke(self, message: str, reason: Reason = Reason.SECRET_NOT_FOUND) -> Login:
-        """Also clear the copy, because an older operator would accept its password if the User stopped naming a source."""
+        """Return a result without a credential, and remove the password from the copy.
+
+        The copy is cleared because an older operator would accept its password if the User stopped naming a source.
+        """
         cleared = f"{self._user.username} revoked"
         if self._copy is not None and self._copy.settings != cleared:
             try:
