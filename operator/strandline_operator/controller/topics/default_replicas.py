@@ -202,9 +202,11 @@ def expected_replicas(world: World, sets: TopicSets) -> int:
 
 
 def scale_down_floors(world: World, pending: Iterable[Topic] = ()) -> dict[UUID, int]:
-    """Return, by id, the topics that follow a scale-down or a drain, with the fewest replicas that each may keep.
+    """Return, by topic id, the fewest replicas that a topic may keep when brokers are removed or drained.
 
-    `pending` are Topics that replace the stored ones.
+    Only topics whose target is the built-in default are listed, because no user has asked for their replication factor.
+    Such a topic may shrink to the `min.insync.replicas` that its Topic declares. `pending` holds Topics that take the
+    place of the stored Topics for the same topic names.
     """
     replacements = {topic.topic_name: topic for topic in pending}
     floors = {}

@@ -267,7 +267,7 @@ def _update(
         assignment = _chosen_replicas(topic, outcome.problems)
         sizing = default_replicas.size_new_partitions(world, topic, sets, factor, assignment or {})
         added = Usage(0, wanted - sets.partition_count)
-        # Growth that has started is finished regardless of the cluster's limit.
+        # Growth that has started must finish, or the topic would keep a gap. None skips the cluster's limit.
         counted = sizing.counted_replicas if has_all_slices else None
         is_reserved = _reserve_partitions(
             placer, limiting_tenant(world, topic), added, counted, outcome.problems

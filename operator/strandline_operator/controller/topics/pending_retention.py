@@ -234,7 +234,11 @@ def _replaces_annotations(action: Action, head: PartitionSet) -> bool:
 def _with_record(
     head: PartitionSet, record: PendingChange | None, notices: tuple[Notice, ...], actions: Sequence[Action]
 ) -> list[Action]:
-    """Add the record to the patch of the first slice, so that its config and its record never disagree."""
+    """Return `actions` with the write that stores `record` on the first slice. None removes the stored record.
+
+    If `actions` already changes that slice's config, the record joins the same patch, so that the config and the record
+    never disagree. Otherwise the record gets a patch of its own.
+    """
     old = head.pending_retention
     new = record.to_annotation() if record is not None else ""
     if not (old or new or notices):
@@ -245,7 +249,7 @@ def _with_record(
     same_epoch = ("/spec/topicEpoch", head.topic_epoch)
     result = list(actions)
     for position, action in enumerate(result):
-        # Every write of a slice's config tests the epoch.
+        # Every write of a slice's config tests the topic epoch, so that test identifies the patch to extend.
         if isinstance(action, Patch) and action.name == head.name and same_epoch in action.tests:
             result[position] = replace(
                 action,

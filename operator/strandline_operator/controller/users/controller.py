@@ -87,6 +87,7 @@ logger = logging.getLogger(__name__)
 RESYNC_S: Final = 60.0
 """The time between passes when nothing changes."""
 _CREDENTIALS_CHECK_S: Final = 5.0
+"""How often the credentials Secret is polled for changes by other writers."""
 _MAX_RETRY_S: Final = 15.0
 """The longest wait before a failed pass is retried."""
 # Secrets are not watched, and the Secret with a password often arrives shortly after its new User.
@@ -150,7 +151,8 @@ class UserController:
         self._rng = rng
         # Usernames and ACLs are decided for all Users together, so the Cluster has one key.
         self._queue = WorkQueue(lambda: asyncio.get_running_loop().time(), rng, max_retry_s=_MAX_RETRY_S)
-        # Interrupts a running pass, so that a change is enforced at once.
+        # Means that something changed since the last enforcement began. `request_pass` sets the event, and `_enforce`
+        # clears it. `_while_enforcing` waits for it, so that a change is enforced at once even during a slow pass.
         self._wake = asyncio.Event()
         self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER, ACCESS_RULES), rng=rng)
         self.view.on_change(self._on_change)
@@ -242,7 +244,11 @@ class UserController:
         return groups not in (old.groups, plan.groups)
 
     async def _check_credentials(self) -> None:
-        """Run a pass when the credentials Secret changes without an announcement. The operator may not watch Secrets."""
+        """Poll the credentials Secret until cancelled, and request a pass if another writer has changed the Secret.
+
+        The operator may not watch Secrets. When the operator or a broker writes this Secret, it announces the new
+        version in the ClusterState. Any other version means that the Secret was edited or deleted from outside.
+        """
         reader = self._passwords.secret_reader
         if reader is None:
             return
@@ -285,7 +291,14 @@ class UserController:
         return Result(retry=needs_retry, requeue_after_s=RESYNC_S)
 
     async def _pass(self) -> bool:
-        """Reconcile all Users once. Return whether a retry is needed."""
+        """Reconcile all Users once, and return whether a retry is needed.
+
+        The pass first stores revocations and ACLs. It then reads or generates the passwords, stores the credentials, and
+        finally writes the statuses. Passwords and statuses are slow, so `_while_enforcing` may enforce newer plans
+        meanwhile, which replaces `self._latest`. `first` is the enforcement for which the passwords were read, and
+        `latest` is the one in effect afterwards. Only a User that is the same in both gets its credential and status
+        from this pass.
+        """
         cluster = await self._enforce()
         first = self._latest
         if cluster is None:
@@ -327,7 +340,11 @@ class UserController:
         return problem.reason is Reason.APPLYING
 
     async def _enforce(self) -> Cluster | None:
-        """Store revocations and ACLs. Return the Cluster, or None if it is missing or being deleted."""
+        """Store revocations and ACLs. Return the Cluster, or None if it is missing or being deleted.
+
+        Without a Cluster, only revocations are stored. The method clears `_wake` before it reads the Users, so that any
+        later change sets the event again. It leaves its plans and results in `self._latest`.
+        """
         self._wake.clear()
         cluster = self.view.cluster
         declared = await self._read_declared(cluster)
@@ -341,7 +358,8 @@ class UserController:
             await self._latest.report_losses(cluster)
         for notice in self._latest.notices:
             self._notify(notice)
-        # The view reports no change if its first list of Leases is empty.
+        # Group configs wait for the first list of Leases. If that list is empty, the view reports no change and nothing
+        # would request another pass, so this pass asks for a retry.
         self._latest.needs_retry |= awaits_leases and any(user.groups for user in declared.users.values())
         if self._recovery is None:
             self._recovery = self._latest.recovery
