@@ -134,7 +134,7 @@ class Rebalances:
         elif rebalance.mode is RebalanceMode.CANCEL and not self._is_required(rebalance):
             self._cancel(rebalance)
         elif rebalance.plan is None:
-            if self._decision.unplanned is None and self._world.settled:
+            if self._decision.unplanned is None and _can_plan(self._world, rebalance):
                 self._decision.unplanned = rebalance
             return rebalance if self._is_intended(rebalance) else current
         elif rebalance.mode is not RebalanceMode.DRY_RUN:
@@ -457,6 +457,15 @@ def make_plan(
             for broker_id, (before, after) in result.load.items()
         ]
     return [*_status_writes(rebalance, columns, world)], False
+
+
+def _can_plan(world: World, rebalance: Rebalance) -> bool:
+    """Return whether enough is known to plan. Balancing needs at least one running broker."""
+    if not world.settled:
+        return False
+    objective = _objective(world, rebalance)
+    # A plan that empties brokers needs no target, because it is then rejected with the reason.
+    return bool(objective.brokers) or not objective.spread
 
 
 def _objective(world: World, rebalance: Rebalance) -> planner.Objective:
