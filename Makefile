@@ -57,9 +57,27 @@ CORES = $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 WORKERS ?= auto
 # Tests with real processes wait for about half of their time, so two of them share a core.
 WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $(CORES))),$(WORKERS))
+PYTEST_IN_PARALLEL = PYTHONHASHSEED=0 $(BIN)/python -m pytest --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+# `test` runs one module of scenarios for each feature, and `test-cluster` runs the others.
+BASIC_SCENARIOS := $(addprefix tests/cluster/, \
+  access/test_authorization.py \
+  disks/test_full_disk.py \
+  export/test_sources.py \
+  groups/test_groups.py \
+  lifecycle/test_lifecycle.py \
+  mirrors/test_mirror_forced_promotion.py \
+  replication/test_replication.py \
+  restore/test_flush.py \
+  rollback/test_volume_stamp.py \
+  scaling/test_reassignment.py \
+  share_groups/test_share_members.py \
+  tables/test_follower.py \
+  tiering/test_tiering.py \
+  topics/test_new_topics.py \
+  transactions/test_transactions.py)
 .PHONY: test
-test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them serially
-	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+test: $(STAMP) ## unit tests, replays, scenarios of each feature and a smoke test; WORKERS=0 runs them serially
+	$(PYTEST_IN_PARALLEL) tests/unit tests/replay $(BASIC_SCENARIOS) tests/smoke
 
 .PHONY: lint
 lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/lint
@@ -138,6 +156,10 @@ site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its
 
 ##@ Further tiers of tests
 
+.PHONY: test-cluster
+test-cluster: $(STAMP) ## the scenarios on virtual time that `test` leaves out
+	$(PYTEST_IN_PARALLEL) tests/cluster $(addprefix --ignore=,$(BASIC_SCENARIOS))
+
 .PHONY: test-system
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
 	$(BIN)/python -m pytest tests/system --numprocesses $(WAITING_WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
@@ -150,10 +172,10 @@ test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, m
 	  $(BIN)/python -m pytest tests/deep $(if $(SLICE),,tests/unit) -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-portable
-test-portable: $(STAMP) ## the types as on macOS, then `run` and `test` without the calls that only Linux has [ps]
+test-portable: $(STAMP) ## the types as on macOS, then `run`, `test` and `test-cluster` without the calls that only Linux has [ps]
 	$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
 	PYTHONPATH='$(CURDIR)/tests/portable' $(BIN)/python -m pytest tests/portable
-	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test
+	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test test-cluster
 
 .PHONY: test-package
 test-package: $(STAMP) ## build a wheel, and run its commands with the newest and the lowest allowed dependencies [a package index]

@@ -45,6 +45,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: make test
+      - run: make test test-cluster
       - name: make run
         run: .venv/bin/python -m pytest tests/portable

@@ -36,6 +36,14 @@ def test_no_check_is_left_out():
     assert targets - nightly - on_every_change == NOT_CHECKS | MANUAL, "add the target to .ci/nightly"
 
 
+def test_make_test_has_scenarios_of_each_feature():
+    listed = re.findall(r"^  (\w+/test_\w+\.py)", read("Makefile"), re.MULTILINE)
+    modules = {ROOT / "tests/cluster" / name for name in listed}
+    existing = set(ROOT.glob("tests/cluster/*/test_*.py"))
+    assert modules <= existing
+    assert {module.parent for module in modules} == {module.parent for module in existing}
+
+
 def test_pull_requests_use_the_oldest_python_and_that_of_the_image():
     oldest = tomllib.loads(read("pyproject.toml"))["project"]["requires-python"].removeprefix(">=")
     (image,) = set(re.findall(r"^FROM python:([0-9.]+)", read("Dockerfile"), re.MULTILINE))
