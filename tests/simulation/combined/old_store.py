@@ -21,7 +21,8 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import Snapshot
 
 from strandline_broker.seams.randomness import new_uuid
-from strandline_cluster.model import CLUSTER, TOPIC, RecoveryPhase
+from strandline_cluster.bucket_conflict import conflict_of
+from strandline_cluster.model import ANNOTATION_ACCEPT, CLUSTER, TOPIC, RecoveryPhase
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.recovery import is_store_older, recovery_of
 
@@ -89,6 +90,9 @@ class OldStore(LastingFeature):
             for node, delay_s in zip(cluster.nodes, details["delays"], strict=True):
                 node.kill()
                 cluster.loop.call_later(delay_s, node.start, context=cluster.context)
+        # A broker whose disk fails or hangs writes a bucket stamp without saving its view (design 11.7). If all brokers
+        # then stop, the write-back lacks that stamp.
+        may_lack_stamp = details["brokers"] != "run" and bool(self.journal.causes.impaired_disks)
         repositories = [Git(server) for server in backup.snapshots]
         self._restore(backup, repositories, details, "stores restored")
         async with asyncio.TaskGroup() as tasks:
@@ -100,6 +104,8 @@ class OldStore(LastingFeature):
             await administrator
             watch.cancel()
             suspension.cancel()
+        if may_lack_stamp:
+            await self._accept_newer_bucket()
         if [
             part.topic_id
             for part in cluster.partition_sets()
@@ -231,6 +237,15 @@ class OldStore(LastingFeature):
                     obj = cluster.server.get(CLUSTER, cluster.name)
                     await swap_annotation(MemoryStore(cluster.server), CLUSTER, obj, *action)
             await asyncio.sleep(2 * _POLL_S)
+
+    async def _accept_newer_bucket(self) -> None:
+        """Accept a takeover if the brokers have found the bucket newer, and wait for its end."""
+        cluster = self.world.cluster
+        while incident := conflict_of(cluster._state()).incident:
+            self.journal.event(f"-- accepts {incident}")
+            obj = cluster.server.get(CLUSTER, cluster.name)
+            await swap_annotation(MemoryStore(cluster.server), CLUSTER, obj, ANNOTATION_ACCEPT, incident)
+            await asyncio.sleep(_ACTION_DELAY_S)
 
     def _conditions(self) -> list[dict[str, str]]:
         cluster = self.world.cluster
