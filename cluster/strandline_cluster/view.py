@@ -339,7 +339,7 @@ class ClusterView(ClusterCache):
         schedule = self._schedules.get(LEASE) if self.follows(LEASE) else None
         # While the Leases are not followed, their renewals are invisible. Observing "since now" makes none of them stale.
         observed_since = schedule.listed_at if schedule is not None else now
-        phases = {}
+        phases: dict[int, tuple[str, str]] = {}
         for broker_id in broker_ids:
             lease = self._leases.get(broker_id)
             if lease is not None and not self._is_stale(lease, observed_since, now):

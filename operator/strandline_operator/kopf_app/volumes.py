@@ -275,7 +275,7 @@ def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Obje
     Claims outlive their Cluster. If a user deletes a Cluster with a misspelled class and applies a corrected one, the
     new StatefulSet would otherwise wait forever for the old claims.
     """
-    wanted = (blueprint.cluster.spec.get("storage") or {}).get("className")
+    wanted: str | None = (blueprint.cluster.spec.get("storage") or {}).get("className")
     class_name = _class_name(claim)
     if wanted:
         return class_name != wanted

@@ -236,7 +236,7 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
     ),
     "unreachable-coordinator-ignored": CombinedMutant(
         "a broker does not report that it cannot connect to a coordinator",
-        lambda: [(LinkWatch, "_extend", lambda *args: None)],
+        lambda: [(LinkWatch, "_extend_streak", lambda *args: None)],
         (step(1.0, "long-outage", how="share-state-cut"),),
         rule=status.RULE,
         topics=(QUIET_TOPIC,),

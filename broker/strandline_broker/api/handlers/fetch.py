@@ -296,9 +296,7 @@ class FetchHandler:
         operation = FetchOperation(
             self, connection, header, request, session, targets, watch, reads, byte_count
         )
-        if load is not None:
-            return self._park_for_disk(operation, load)
-        return self._park(operation)
+        return self._park(operation) if load is None else self._park_for_disk(operation, load)
 
     def _encode_within_quota(
         self,
