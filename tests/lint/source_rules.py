@@ -62,13 +62,16 @@ def tls_contexts(repository: Repository) -> Iterator[Finding]:
 
 
 def unused_modules(repository: Repository) -> Iterator[Finding]:
-    """Some modules are loaded by name, so any mention in another Python file counts as a use."""
+    """Some modules are loaded by name, so any mention in another Python file counts as a use.
+
+    The module of a handler is loaded by the name of its API key, which is in upper case.
+    """
     imported = {part for file in repository.sources for _, name in file.imports for part in name.split(".")}
     for file in repository.sources:
         name = file.location.stem
         if name in imported or name in ("__init__", "__main__"):
             continue
-        mention = re.compile(rf"\b{name}\b")
+        mention = re.compile(rf"\b({name}|ApiKey\.{name.upper()})\b")
         if not any(mention.search(other.text) for other in repository.python_files if other is not file):
             yield Finding(file.path, 1, "no other file uses this module; delete it")
 

@@ -2,7 +2,7 @@
 
 The server delivers the front end's files, and the JSON under `/v1/` that the front end requests. It reads the cluster
 with the user's credentials, so it must keep out other users of the machine and the web sites that the browser has open.
-`ConsoleServer._check_access` applies three rules:
+`_check_access` applies three rules:
 
 1. The Host header must be a loopback name. This defeats DNS rebinding, in which a site points its own name at 127.0.0.1
    so that the browser lets the site read the responses.
@@ -14,7 +14,7 @@ The console sets no cookie, because browsers send cookies to every port of a hos
 programs. There is no access log.
 
 Kafka's clients block, so their calls run on threads (`_Workers`). The browser polls, possibly from several tabs, so the
-responses that describe the cluster are cached briefly (`ConsoleServer._cached`). Records are never cached.
+responses that describe the cluster are cached briefly (`_cached`). Records are never cached.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ knows each partition's position in each stage:
 
     stage       the records are                     their positions are in
     fetched     in the follower's backlog           `Follower.positions`
-    written     in uncommitted Parquet files        `Session._written`
+    written     in uncommitted Parquet files        `_written`
     committed   in the table                        the table's checkpoint
 
 Only the last stage is durable. After any failure, the writer can therefore drop the session and begin another one at
