@@ -121,7 +121,9 @@ class BootstrapSpec(NamedTuple):
     as_of: str
     """The earlier time to restore, in the form of `canonical_time`, or an empty string for the present."""
     replaces: str
-    """The id of a cluster that has already succeeded the source and that this Cluster replaces, or an empty string."""
+    """The id of a cluster that has already succeeded the source, or an empty string. It confirms that a restore with
+    `as_of` may leave out the records of that successor.
+    """
 
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:

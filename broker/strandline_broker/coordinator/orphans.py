@@ -1,7 +1,8 @@
 """Aborts transactions that are open in a partition although no coordinator knows them (design section 6.3).
 
-Such a transaction is an *orphan*. A partition's leader periodically examines its *inherited* transactions, which it
-found already open in the log. Each is a *suspect* until the coordinators have been queried. A check has four steps:
+Such a transaction is an *orphan*. If a topic is deleted or may have been undeleted, each new leader of its partitions
+*inherits* the transactions that are open in the log at that moment, and examines them periodically. Each is a *suspect*
+until the coordinators have been queried. A check has four steps:
 
 1. Query all transaction coordinators, and drop the suspects that one of them knows.
 2. Refresh the *view*, which is this broker's copy of the cluster's metadata, to learn the current coordinators.

@@ -441,7 +441,7 @@ def _loss_after(check: Check, overtaken: _Overtaken | None) -> LossValue:
         uncounted = range(max(skip.start, loss.settled_until), min(skip.stop, passed.stop))
         lost_in_skips += len(uncounted)
     presumed_lost = _presumed_lost_until(check, overtaken) - max(passed.start, loss.settled_until)
-    # The skips and the presumed loss are two measures of the same deleted offsets, so they must not be summed.
+    # The skips and the presumed loss can cover the same deleted offsets, so a sum could count an offset twice.
     added = max(lost_in_skips, presumed_lost)
 
     if check.move is not None and check.move.reset_from is not None:

@@ -2,8 +2,8 @@
 
 Retention deletes a segment when all of its records are old. It normally learns their age from the time index, which is
 built from the largest timestamp in each batch header. Some producers do not fill in that field. The leader corrects
-every header that it validates, but other batches stay as they were written: those that an earlier version stored, those
-that a mirror copies, and those that are too large to validate. Trusting their headers could delete new records.
+the header of every batch that is produced to it. But batches that an earlier version stored or that a mirror copies stay
+as they were written. Trusting their headers could delete new records.
 
 A segment's *hidden time* is the newest record timestamp in the batches for which `lacks_max_timestamp` is true. If such
 a batch is unreadable or has no timestamps, the file's modification time is used, because it is no earlier than the

@@ -263,8 +263,8 @@ class ReplicaManager:
     def take_inheriting(self) -> list[Partition]:
         """Return the led partitions that may have open transactions which no coordinator will end.
 
-        A coordinator skips a hidden partition when it ends a transaction, so the transaction stays open there. A new
-        leader of a topic that may have been hidden therefore *inherits* the open transactions
+        Coordinators before format version 5 skipped a hidden partition when they ended a transaction, so the transaction
+        stayed open there. A new leader of a topic that may have been hidden therefore *inherits* the open transactions
         (`Partition.inherited_transactions`), and the caller must resolve them. Partitions that have none left are dropped,
         and later calls do not return them.
         """

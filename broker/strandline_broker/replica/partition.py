@@ -718,8 +718,9 @@ class Partition:
     def inherit_transactions(self) -> None:
         """Mark the transactions that are open now as *inherited*, which means that their markers may never come.
 
-        A coordinator skips a partition whose topic is deleted. If the topic is then undeleted, a transaction can be open
-        here although it has ended everywhere else. `replica.uncoordinated` ends such transactions.
+        Coordinators before format version 5 skipped a partition whose topic was deleted. If the topic is then undeleted,
+        a transaction can be open here although it has ended everywhere else. `replica.uncoordinated` ends such
+        transactions.
         """
         self._inherited_end = self.log.end_offset
 

@@ -7,7 +7,7 @@ have `MIRRORED_PRODUCER_BIT`, so every new leader finds these transactions witho
 
 The outcome depends on whether the transaction's first record was uploaded to the bucket (tiered storage):
 
-- If it was not, no consumer has seen the transaction as committed, and the leader aborts it.
+- If it was not, the bucket has no outcome for the transaction, and the leader aborts it.
 - If it was, the transaction already has an outcome for readers of the bucket, although this log has lost the marker.
   The leader reads that outcome from the bucket and repeats it, so that all consumers see the same records.
 """

@@ -104,8 +104,9 @@ class CopyAdmission:
     def note_created(self, partition: PartitionId) -> None:
         """Record that a replica's log was created, and remember the replica if it replaces a lost one.
 
-        The replicas of a new partition start in the ISR, and those of a reassignment are listed in `adding`. Any other
-        replica that needs a new log must have existed before, on a volume that has been replaced.
+        A new partition starts with its live replicas in the ISR, and a reassignment lists its new replicas in `adding`.
+        Any other replica that needs a new log is taken to replace one on a lost volume. That includes a replica whose
+        broker was down when the partition was created, because the state does not tell the two cases apart.
         """
         state = self._state_if_catching_up(partition)
         if state is not None and self._own.broker_id not in state.adding:

@@ -73,7 +73,8 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
     live = live_brokers(view)
     replicas = list(_replicas_on(view, own))
     if not replicas:
-        # `spread_over` is unset until the controller has spread partitions over the brokers, which marks a new cluster.
+        # `spread_over` is unset until the controller first finds usable brokers, so the cluster counts as new until
+        # then. So does a cluster that has only been run by an older version, which did not record the field.
         return view.state is None or view.state.spread_over is None
     return not all(
         is_available_without(state, own, live=live, min_isr=min_isr) for state, min_isr in replicas

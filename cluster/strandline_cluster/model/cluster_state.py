@@ -125,7 +125,7 @@ class ClusterState:
     # The brokers that are being emptied for removal, by id.
     leaving: dict[int, Leaving] = field(default_factory=dict)
     # The brokers over which the controller last spread the partitions. Any other running broker is new, and should get its
-    # share. None if an older version, which did not record this, ran the cluster.
+    # share. None in a new cluster, and if only an older version, which did not record this, has run the cluster.
     spread_over: frozenset[int] | None = None
     # The version of the Secret with the user credentials. A change makes brokers reload it (`cluster.user_credentials`).
     users_version: str = ""

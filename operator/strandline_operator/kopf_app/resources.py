@@ -469,8 +469,8 @@ class ResourceLoop:
     ) -> float:
         """Reconcile a paused Cluster, and return the seconds until the next pass.
 
-        A pause lets a user change the objects by hand, so the spec is not applied. The pass only follows a suspension
-        and gives new pods their placement.
+        The spec is not applied during a pause. This method only follows a suspension, gives new pods their placement
+        and reports the status. The caller has already renewed any certificates that were due.
         """
         await self._follow_suspension(blueprint, observed, state)
         placed = await self._attempt(
