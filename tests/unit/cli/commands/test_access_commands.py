@@ -68,7 +68,8 @@ def test_limits(text, expected):
 
 def test_only_listing_includes_wildcards():
     wide = Acl("User:*", "Topic", "ord", "Prefixed", "All", "Allow", "*")
-    selection = acls.Selection([("Allow", "User:a")], [("Topic", "orders")], ["Read"], ["10.0.0.1"])
+    subject, resource = acls.Subject("Allow", "User:a"), acls.Resource("Topic", "orders")
+    selection = acls.Selection([subject], [resource], ["Read"], ["10.0.0.1"])
     assert [selection.matches(wide, one) for one in ("match", "any", "literal")] == [True, False, False]
 
 
