@@ -10,7 +10,7 @@ from tests.harness.in_process import eventually, run, until
 from tests.harness.trio import patch_spec, trio
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.tiering import offset_snapshots
+from strandline_broker.tiering import offset_snapshots, removals
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import PARTITION_SET
@@ -59,6 +59,8 @@ def test_only_a_snapshot_of_lost_commits_is_kept_and_reported(tmp_path, monkeypa
             await three.made.create_topic("t", replicas=3)
             key = await commit_and_save(three, 70)
             await (replace_all_volumes if is_lost else fail_over)(three)
+            if is_lost:
+                await asyncio.sleep(removals.WAIT_S + 5)  # all brokers were down, so removals wait
             client = await three.made.connect(await coordinator(three))
             # The topic may have lost records too, so offset 70 could skip the records that replace them.
             assert await committed(client) == ({} if is_lost else {("t", 0): 70})
