@@ -69,7 +69,7 @@ def token_file(tmp_path):
         ),
         pytest.param(f"from {CLI}.broker import broker", {"kopf"}, id="broker-command"),
         pytest.param(
-            "from strandline_tiered import open_store, s3_store\nopen_store.open_bucket(sys.argv[1])",
+            "from strandline_tiered.stores import open_store, s3_store\nopen_store.open_bucket(sys.argv[1])",
             {"aiobotocore", "botocore"},
             id="directory-bucket",
         ),
