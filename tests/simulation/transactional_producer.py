@@ -329,8 +329,7 @@ class TransactionalProducer:
             return
         name = f"{self.client.process.name}: {key.name} {error.name}"
         self.client.journal.event(name)
-        # A retry after a lost response may be rejected if the coordinator has changed, because only the newest epoch is
-        # stored.
+        # A fenced InitProducerId is always accepted, so this check does not cover retries after a lost response.
         open_s = math.inf if key is ApiKey.INIT_PRODUCER_ID else self.client.loop.time() - self._began_at
         if error in _FENCED:
             raise ProducerFenced(name, open_s)
