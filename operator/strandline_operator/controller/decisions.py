@@ -248,6 +248,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.actions += period.actions
 
     wake_times_ms = [decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms, period.wake_at_ms]
+    wake_times_ms.append(internal.wake_at_ms)
     wake_times_ms += _purge_times_ms(world)
     wake_times_ms += [delay.until_ms for delay in cache.delays.values()]
     decision.wake_at_ms = min((at_ms for at_ms in wake_times_ms if at_ms is not None), default=None)

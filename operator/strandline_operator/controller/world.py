@@ -386,6 +386,9 @@ class World:
     # Whether new partitions may be placed. The controller first waits for the expected brokers, because the brokers that
     # happen to start first would otherwise get all replicas. True once they all run or that wait has ended.
     settled: bool = True
+    # Whether every live broker has renewed its Lease since the controller started. An older Lease may not yet report
+    # PartitionSets that were lost just before that start, which the controller's own view has not seen either.
+    has_current_reports: bool = True
     # The brokers whose processes run, in any phase. Unlike `live`, this includes brokers that are still starting.
     alive: frozenset[int] = frozenset()
     # All Leases by broker id, including released ones.

@@ -220,6 +220,8 @@ class Controller:
         self._running: frozenset[int] | None = None
         # The brokers that were live at some time since this controller started, or since the last recovery.
         self._ever_live: set[int] = set()
+        # The resource version of each broker's Lease at the first pass, or None before that pass.
+        self._first_lease_versions: dict[int, str] | None = None
 
     @property
     def liveness(self) -> LivenessTracker:
@@ -577,6 +579,11 @@ class Controller:
         self.tenant_statuses = tenant_statuses(world)
         return world
 
+    def _have_renewed(self, leases: list[BrokerLease]) -> bool:
+        """Return whether all these Leases have been written since this controller's first pass."""
+        first_versions = self._first_lease_versions or {}
+        return all(lease.resource_version != first_versions.get(lease.broker_id) for lease in leases)
+
     def _observe(self) -> World:
         """Update what is known about the brokers' liveness, and return a snapshot of the cluster."""
         self._leases.check_clock()
@@ -589,6 +596,10 @@ class Controller:
             self._running = running
             self._ever_live |= running
             self._queue.add_after(_GATHERING, GATHERING_S)
+        if self._first_lease_versions is None:
+            self._first_lease_versions = {
+                lease.broker_id: lease.resource_version for lease in leases.values()
+            }
         self._balance.observe(live, expected_brokers(broker_count, leases, self.view.state), now)
 
         are_all_running = running.issuperset(range(broker_count))
@@ -620,6 +631,7 @@ class Controller:
             auto_create_topics=self._auto_create_topics,
             present=self.reports.present,
             settled=is_settled,
+            has_current_reports=self._have_renewed(running_leases),
             alive=frozenset(filter(self.liveness.holds, leases)),
             leases=dict(leases),
             rebalances=tuple(self.view.rebalances()) if self.view.follows(REBALANCE) else None,

@@ -12,7 +12,8 @@ number of brokers, up to the configured factor. `min.insync.replicas` follows it
 topic starts with fewer replicas, but never with fewer than its `min.insync.replicas`.
 
 The Cluster's status records the partition counts. If PartitionSets disappear from the store, brokers still have their
-records, so `lost_topics` reports the loss, and no empty topic is created.
+records, so `lost_topics` reports the loss, and no empty topic is created. The status can lag by some seconds, so a new
+controller also waits for the brokers' next reports before it creates a topic.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 from uuid import UUID
 
 from strandline_cluster import internal_topics, transitions
@@ -39,6 +41,8 @@ from strandline_operator.controller.topics.default_replicas import missing_broke
 from strandline_operator.controller.topics.slices import Placer, create_slice, patch_slice
 from strandline_operator.controller.world import TopicSets, World
 
+_AWAIT_REPORTS_MS: Final = 500
+
 
 @dataclass(slots=True)
 class InternalOutcome:
@@ -50,6 +54,8 @@ class InternalOutcome:
     """What the Cluster's status records, by topic name."""
     factors: dict[UUID, int] = field(default_factory=dict)
     """The replication factors to move to, by topic id."""
+    wake_at_ms: int | None = None
+    """When to decide again, if a creation waits for the brokers' reports."""
 
 
 def decide_internal(world: World, placer: Placer) -> InternalOutcome:
@@ -93,7 +99,11 @@ def _decide_internal_topic(
         outcome.actions += _reconfigure(sets, wanted)
         outcome.factors |= _factors(world, sets, wanted)
     elif world.settled and len(world.usable) >= wanted.required_brokers:
-        outcome.actions += _create(world, wanted, present, placer)
+        if world.has_current_reports:
+            outcome.actions += _create(world, wanted, present, placer)
+        else:
+            # The topic may have been lost before the status recorded it. A renewal starts no pass, so set a time for one.
+            outcome.wake_at_ms = world.now_ms + _AWAIT_REPORTS_MS
     elif _open_brokers(world) < wanted.required_brokers:  # The status already names brokers that are down.
         subject = f"{_feature_that_needs(wanted.name)} wait, because {wanted.name}"
         outcome.problems.append(missing_brokers(world, subject, wanted.required_brokers))
