@@ -78,7 +78,7 @@ def _age_restarts_at_open() -> list[Patch]:
         self: AppendTimes, disk: Disk, changes: FileChanges, directory: str, now_ms: int, **keywords: Any
     ) -> None:
         init(self, disk, changes, directory, now_ms, **keywords)
-        self._set([Mark(0, now_ms, is_known=True)] if keywords["has_records"] else [])
+        self._set_and_store([Mark(0, now_ms, is_known=True)] if keywords["has_records"] else [])
 
     return [(AppendTimes, "__init__", mutated), (AppendTimes, "learn", lambda *args: None)]
 
