@@ -74,7 +74,7 @@ class LogSize:
     offsets: int
     """The number of offsets in the whole log, including those that are only in tiered storage."""
     local_offsets: int
-    """The number of offsets on the leader's volume, which take up `local_bytes`."""
+    """The number of offsets on the leader's volume, which occupy `local_bytes`."""
     local_bytes: int
 
 

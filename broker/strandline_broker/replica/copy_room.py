@@ -163,7 +163,7 @@ class CopyRoom:
 
         - The copy needs no room. Its leader may let it skip the records that are in the bucket.
         - The copy is undecided and has never been held. Its timeout begins only when the leader has sent records.
-        - The copy has stored some records, and has not been held for `REFETCH_INTERVAL_S`. Its own records may take up the
+        - The copy has stored some records, and has not been held for `REFETCH_INTERVAL_S`. Its own records may occupy the
           room that it waits for. Only a response tells it that they have since been uploaded or deleted.
         """
         copy = self._copies.get(_key(partition))

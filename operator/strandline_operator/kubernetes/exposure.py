@@ -187,7 +187,7 @@ def _policy(blueprint: Blueprint, wanted: Object, existing: Object | None, revis
             # The port may not gain clients, so it admits only the sources that both the stored policy and the spec
             # admit. The spec may no longer have this port, so its peers are looked up under a comparable one. For a
             # listener, any listener will do, because all have the same peers. If a revision uses the port for something
-            # else, it gets the peers of the HTTP port. That keeps Kafka clients out, whom only a listener would
+            # else, it gets the peers of the HTTP port. That keeps Kafka clients out, which only a listener would
             # authenticate.
             reference_port = blueprint.listeners[0].port if uses == {Use.LISTENER} else blueprint.http_port
             peers_by_port[number] = common_peers(
@@ -416,7 +416,7 @@ def _too_wide(
         if route_key in observed and not _is_applied(derived.get(route_key), observed[route_key]):
             yield route_key
         elif name in routed_services and route_key not in derived:
-            # The spec has this route, but it was left out because routes cannot be read. Whom it admits is unknown.
+            # The spec has this route, but it was left out because routes cannot be read. Its clients are unknown.
             yield route_key
 
 

@@ -781,7 +781,7 @@ def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pendin
 
     There are three reasons to deviate from the plan:
 
-    - A revoked password may still be valid for the principal. Whoever knows that password must gain nothing, so the
+    - A revoked password may still be valid for the principal. A client with that password must gain nothing, so the
       principal's Deny rules stay and its new Allow rules wait.
     - Another User takes over the username. The old Deny rules stay until that User's own rules are stored.
     - A removed rule names a resource for which another User's rule is not stored yet. With `allowEveryoneIfNoAclFound`,
