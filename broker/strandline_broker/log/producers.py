@@ -65,9 +65,10 @@ from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heapreplace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from crc32c import crc32c
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.limits import note_reached
@@ -90,19 +91,19 @@ if TYPE_CHECKING:
     from strandline_broker.wire.batch import BatchHeader
 
 logger = logging.getLogger(__name__)
-_new = tuple.__new__
+_new: Final = tuple.__new__
 """Creates a named tuple without a call to Python code."""
-BATCHES_KEPT = 5
+BATCHES_KEPT: Final = 5
 """An idempotent producer has at most five requests in flight, so a retry repeats one of its last five batches."""
-DEFAULT_EXPIRATION_MS = 24 * 60 * 60 * 1000
-DEFAULT_MAX_PRODUCERS = 100_000
+DEFAULT_EXPIRATION_MS: Final = 24 * 60 * 60 * 1000
+DEFAULT_MAX_PRODUCERS: Final = 100_000
 """Limit for one log. See `ProducerState` for which producers are evicted beyond it."""
-MAX_ALL_PRODUCERS = 1_000_000
+MAX_ALL_PRODUCERS: Final = 1_000_000
 """Limit across all logs of a broker. Each producer needs 400 to 1,100 bytes."""
-MAX_VERIFICATIONS = 10_000
+MAX_VERIFICATIONS: Final = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
-NO_OFFSET = -1
-_EVICTION_WARNING = "some are evicted, so their retries may write duplicates"
+NO_OFFSET: Final = -1
+_EVICTION_WARNING: Final = "some are evicted, so their retries may write duplicates"
 
 
 class ProducerBatch(NamedTuple):
@@ -171,7 +172,7 @@ class Verification:
         self.bumps_epoch = bumps_epoch
 
 
-IS_OPEN = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
+IS_OPEN: Final = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
 """The transaction is already open in this partition and needs no verification."""
 
 
@@ -619,7 +620,7 @@ def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) 
         heapreplace(largest, (negated_size + evicted, number, state))
 
 
-SNAPSHOTS_KEPT = 16
+SNAPSHOTS_KEPT: Final = 16
 """The number of snapshots that a log keeps. With that many, older ones may have been deleted."""
 
 
@@ -743,18 +744,19 @@ def note_control_batch(producers: ProducerState, header: BatchHeader, batch: byt
         )
 
 
-VERSION = 1
-_HEADER = struct.Struct(">hIi")
-_ENTRY = struct.Struct(">qhiqiqiq")
-_ENTRIES_OFFSET = 6
+VERSION: Final = 1
+_HEADER: Final = struct.Struct(">hIi")
+_ENTRY: Final = struct.Struct(">qhiqiqiq")
+_ENTRIES_OFFSET: Final = 6
 """The position after the version and the checksum, where the checksummed bytes of a snapshot begin."""
-_COUNT = struct.Struct(">i")
-MAX_PRODUCERS_WITH_ALL_BATCHES = 1_000
+_COUNT: Final = struct.Struct(">i")
+MAX_PRODUCERS_WITH_ALL_BATCHES: Final = 1_000
 """A snapshot has all batches of this many producers, those that wrote last. It has only the last batch of the others."""
-_NO_BATCH = ProducerBatch(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP)
+_NO_BATCH: Final = ProducerBatch(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP)
 """The values that a snapshot stores for a producer without a batch in its current epoch."""
 
 
+@mypyc_attr(native_class=False)
 class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
     """The data is not a producer snapshot, or its checksum is wrong."""
 

@@ -18,7 +18,7 @@ Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRe
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from crc32c import crc32c
 
@@ -63,22 +63,22 @@ if TYPE_CHECKING:
     from strandline_broker.wire.batch import BatchHeader
     from strandline_broker.wire.primitives import Buffer
 
-_unpack_header = HEADER.unpack_from
-_RESTRICTED_FLAGS = TRANSACTIONAL_FLAG | CONTROL_FLAG
-_LAST_CODEC = int(Compression.ZSTD)
-_GZIP = int(Compression.GZIP)
-_ATTRIBUTES = struct.Struct(">h")
-_LENGTH = struct.Struct(">i")
-_MAX_RECORD_ERRORS = 10_000
+_unpack_header: Final = HEADER.unpack_from
+_RESTRICTED_FLAGS: Final = TRANSACTIONAL_FLAG | CONTROL_FLAG
+_LAST_CODEC: Final = int(Compression.ZSTD)
+_GZIP: Final = int(Compression.GZIP)
+_ATTRIBUTES: Final = struct.Struct(">h")
+_LENGTH: Final = struct.Struct(">i")
+_MAX_RECORD_ERRORS: Final = 10_000
 """Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
-_MAX_UNREAD_ERRORS = 8
+_MAX_UNREAD_ERRORS: Final = 8
 """An error that is found in the header lists the batch's records only if there are at most this many."""
 
-_MAX_INLINE_CONVERSION_BYTES = 128 << 10
+_MAX_INLINE_CONVERSION_BYTES: Final = 128 << 10
 """The most decompressed bytes that the event loop converts to another codec. Compressing is slow, so the limit is low."""
-_MAX_INLINE_GZIP_BYTES = 256 << 10
+_MAX_INLINE_GZIP_BYTES: Final = 256 << 10
 """The most bytes that the event loop decompresses from gzip, which takes several times as long as the other work."""
-_MAX_SIZE_FIELD_BYTES = 5
+_MAX_SIZE_FIELD_BYTES: Final = 5
 """The longest encoding of the varint that precedes each record with its size."""
 
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]

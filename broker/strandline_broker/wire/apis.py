@@ -34,8 +34,8 @@ RESTORE_POINT_KEY: Final = 10_000
 """Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
 _FIXED_HEADER_BYTES: Final = 10
 """The size of the API key, version, correlation id and length of the client id."""
-_unpack_header = struct.Struct(">hhih").unpack_from
-_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
+_unpack_header: Final = struct.Struct(">hhih").unpack_from
+_new: Final = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
 
 class ApiKey(IntEnum):
@@ -313,7 +313,7 @@ class Registry:
 
 
 # Bound once, because `decode_request_header` runs for every request.
-_first_flexible = FIRST_FLEXIBLE.get
+_first_flexible: Final = FIRST_FLEXIBLE.get
 
 
 class RequestHeader(NamedTuple):

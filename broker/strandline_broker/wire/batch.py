@@ -74,20 +74,20 @@ MAX_SEQUENCE: Final = 0x7FFFFFFF
 
 HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 """The fields of `BatchHeader`."""
-_UINT32 = struct.Struct(">I")
-_INT16 = struct.Struct(">h")
-_INT32 = struct.Struct(">i")
-_INT64 = struct.Struct(">q")
-_unpack_header = HEADER.unpack_from
-_unpack_crc = _UINT32.unpack_from
-_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
+_UINT32: Final = struct.Struct(">I")
+_INT16: Final = struct.Struct(">h")
+_INT32: Final = struct.Struct(">i")
+_INT64: Final = struct.Struct(">q")
+_unpack_header: Final = HEADER.unpack_from
+_unpack_crc: Final = _UINT32.unpack_from
+_new: Final = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
 NEXT_OFFSET: Final = -1
 """A `Record.offset` that makes `build_batch` use the previous record's offset plus one."""
-_ABORT_MARKER = 0
-_COMMIT_MARKER = 1
-_CONTROL_KEY = struct.Struct(">hh")  # version, type of the control record
-_CONTROL_VALUE = struct.Struct(">hi")  # version, coordinator epoch
+_ABORT_MARKER: Final = 0
+_COMMIT_MARKER: Final = 1
+_CONTROL_KEY: Final = struct.Struct(">hh")  # version, type of the control record
+_CONTROL_VALUE: Final = struct.Struct(">hi")  # version, coordinator epoch
 
 
 class BatchHeader(NamedTuple):

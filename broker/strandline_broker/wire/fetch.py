@@ -90,58 +90,58 @@ _DEFAULT_PAIR: Final = (-1, -1)  # the default of each tagged field that has two
 _NULL_ARRAY: Final = b"\xff\xff\xff\xff"
 _SMALL_VARINTS: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04", b"\x05")
 """The encoded varints 0 to 5, indexed by their value. A partition has at most five tagged fields."""
-_unpack_int32 = INT32.unpack_from
-_pack_int32 = INT32.pack
-_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
+_unpack_int32: Final = INT32.unpack_from
+_pack_int32: Final = INT32.pack
+_new: Final = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
 # Requests. The limits are the replica id (up to version 14), max wait, min bytes, max bytes and isolation level, followed
 # from version 7 on by the session id and session epoch.
-_unpack_limits_v4 = struct.Struct(">iiiib").unpack_from
-_unpack_limits_v7 = struct.Struct(">iiiibii").unpack_from
-_unpack_limits_v15 = struct.Struct(">iiibii").unpack_from
-_PARTITION_V4 = struct.Struct(">iqi")
-_PARTITION_V5 = struct.Struct(">iqqi")
-_PARTITION_V9 = struct.Struct(">iiqqi")
-_unpack_partition_v12 = struct.Struct(">iiqiqi").unpack_from
+_unpack_limits_v4: Final = struct.Struct(">iiiib").unpack_from
+_unpack_limits_v7: Final = struct.Struct(">iiiibii").unpack_from
+_unpack_limits_v15: Final = struct.Struct(">iiibii").unpack_from
+_PARTITION_V4: Final = struct.Struct(">iqi")
+_PARTITION_V5: Final = struct.Struct(">iqqi")
+_PARTITION_V9: Final = struct.Struct(">iiqqi")
+_unpack_partition_v12: Final = struct.Struct(">iiqiqi").unpack_from
 _REPLICA_STATE_TAG: Final = 1
 _ONLY_REPLICA_STATE: Final = bytes((1, _REPLICA_STATE_TAG, 13))
 """How a follower's tagged fields begin: their count, then the tag and the size of the only field."""
 # A request of version 15 or later that names one partition: the limits, the number of topics, the topic id, the number of
 # partitions, and the five bytes after the partition. Those are two empty blocks of tagged fields, no forgotten topics, no
 # rack, and the number of the request's tagged fields.
-_ONE_PARTITION = struct.Struct(">iiibiiB16sB32x5s")
+_ONE_PARTITION: Final = struct.Struct(">iiibiiB16sB32x5s")
 _ONE_PARTITION_AT: Final = 39  # the position of the partition's 32 bytes, which the layout skips
 _CONSUMER_END: Final = b"\x00\x00\x01\x01\x00"
 _FOLLOWER_END: Final = b"\x00\x00\x01\x01\x01"
-_REPLICA_STATE = struct.Struct(">2siqB")
+_REPLICA_STATE: Final = struct.Struct(">2siqB")
 _ONE_PARTITION_SIZES: Final = (_ONE_PARTITION.size, _ONE_PARTITION.size + _REPLICA_STATE.size)
 _REPLICA_STATE_HEAD: Final = _ONLY_REPLICA_STATE[1:]
-_unpack_replica_state = struct.Struct(">iq").unpack_from
+_unpack_replica_state: Final = struct.Struct(">iq").unpack_from
 # Requests from a follower. Each partition ends with an empty block of tagged fields. The replica state is tagged field 1
 # and has 13 bytes: replica id, replica epoch and an empty block of tagged fields.
-_pack_limits = struct.Struct(">iiiBii").pack
-_pack_one_partition = struct.Struct(">iiixiiB16sBiiqiqi5s2siqx").pack
-_pack_partition = struct.Struct(">iiqiqiB").pack
-_pack_replica_state = struct.Struct(">BBBiqB").pack
+_pack_limits: Final = struct.Struct(">iiiBii").pack
+_pack_one_partition: Final = struct.Struct(">iiixiiB16sBiiqiqi5s2siqx").pack
+_pack_partition: Final = struct.Struct(">iiqiqiB").pack
+_pack_replica_state: Final = struct.Struct(">BBBiqB").pack
 
 # Responses. The records are preceded by the index, error, high watermark, last stable offset, log start offset, aborted
 # transactions, preferred replica and records length. In flexible versions both lengths are varints, and there is one struct
 # for each varint size of the records length.
-_pack_offsets_v5 = struct.Struct(">ihqqq").pack
-_pack_with_1_byte_length = struct.Struct(">ihqqqBiB").pack
-_pack_without_records = struct.Struct(">ihqqqBiBx").pack
-_pack_with_2_byte_length = struct.Struct(">ihqqqBiBB").pack
-_pack_with_3_byte_length = struct.Struct(">ihqqqBiBBB").pack
-_pack_offsets_v4 = struct.Struct(">ihqq").pack
-_pack_aborted_flexible = struct.Struct(">qqB").pack
-_pack_aborted_legacy = struct.Struct(">qq").pack
+_pack_offsets_v5: Final = struct.Struct(">ihqqq").pack
+_pack_with_1_byte_length: Final = struct.Struct(">ihqqqBiB").pack
+_pack_without_records: Final = struct.Struct(">ihqqqBiBx").pack
+_pack_with_2_byte_length: Final = struct.Struct(">ihqqqBiBB").pack
+_pack_with_3_byte_length: Final = struct.Struct(">ihqqqBiBBB").pack
+_pack_offsets_v4: Final = struct.Struct(">ihqq").pack
+_pack_aborted_flexible: Final = struct.Struct(">qqB").pack
+_pack_aborted_legacy: Final = struct.Struct(">qq").pack
 # Frame length, correlation id, the header's tagged fields (flexible only), throttle time, then error and session id (v7).
-_pack_prefix_flexible = struct.Struct(">iiBihi").pack
-_pack_prefix_v7 = struct.Struct(">iiihi").pack
-_pack_prefix_v4 = struct.Struct(">iii").pack
+_pack_prefix_flexible: Final = struct.Struct(">iiBihi").pack
+_pack_prefix_v7: Final = struct.Struct(">iiihi").pack
+_pack_prefix_v4: Final = struct.Struct(">iii").pack
 # Responses to a follower: throttle time, error and session id, then a partition up to the first byte of its records length.
-_unpack_response = struct.Struct(">ihi").unpack_from
-_unpack_fetched = struct.Struct(">ihqqqBiB").unpack_from
+_unpack_response: Final = struct.Struct(">ihi").unpack_from
+_unpack_fetched: Final = struct.Struct(">ihqqqBiB").unpack_from
 _PREFERRED_BYTES: Final = 4
 
 # Tagged fields of a partition in a response. The structs for Kafka's fields include the tag, the size and a trailing empty
@@ -149,29 +149,29 @@ _PREFERRED_BYTES: Final = 4
 _DIVERGING_TAG: Final = 0
 _LEADER_TAG: Final = 1
 _SNAPSHOT_TAG: Final = 2
-_ENCODED_TIER_TAG = encode_uvarint(TIER_TAG)
-_ENCODED_COMPACTION_TAG = encode_uvarint(COMPACTION_TAG)
-_COMPACTION = struct.Struct(">qqq")
+_ENCODED_TIER_TAG: Final = encode_uvarint(TIER_TAG)
+_ENCODED_COMPACTION_TAG: Final = encode_uvarint(COMPACTION_TAG)
+_COMPACTION: Final = struct.Struct(">qqq")
 _NO_DETAILS: Final[tuple[Any, ...]] = (None, None, None, None, None)
 """Pads the five optional values at the end of a partition's tuple. See `encode_fetch_response`."""
-_pack_diverging = struct.Struct(">BBiqB").pack
-_pack_leader = struct.Struct(">BBiiB").pack
-_pack_snapshot = struct.Struct(">BBqiB").pack
-_pack_tier_offsets = struct.Struct(">qq").pack
-_unpack_tier_offsets = struct.Struct(">qq").unpack_from
-_DIVERGING = struct.Struct(">iq")  # epoch, end offset
-_LEADER = struct.Struct(">ii")  # broker id, epoch
+_pack_diverging: Final = struct.Struct(">BBiqB").pack
+_pack_leader: Final = struct.Struct(">BBiiB").pack
+_pack_snapshot: Final = struct.Struct(">BBqiB").pack
+_pack_tier_offsets: Final = struct.Struct(">qq").pack
+_unpack_tier_offsets: Final = struct.Struct(">qq").unpack_from
+_DIVERGING: Final = struct.Struct(">iq")  # epoch, end offset
+_LEADER: Final = struct.Struct(">ii")  # broker id, epoch
 
 # The tagged fields within a `TierUpdate`.
 _START_TAG: Final = 0
 _AGES_TAG: Final = 1
 _GUARD_TAG: Final = 2
-_OFFSET = struct.Struct(">q")
-_HOLD = struct.Struct(">qq")
-_PARTITION_OFFSET = struct.Struct(">16siq")
-_AGE = struct.Struct(">qq?")
-_START = struct.Struct(">qi")
-_START_EPOCH = struct.Struct(">iq")
+_OFFSET: Final = struct.Struct(">q")
+_HOLD: Final = struct.Struct(">qq")
+_PARTITION_OFFSET: Final = struct.Struct(">16siq")
+_AGE: Final = struct.Struct(">qq?")
+_START: Final = struct.Struct(">qi")
+_START_EPOCH: Final = struct.Struct(">iq")
 
 
 class TierStart(NamedTuple):

@@ -18,6 +18,8 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from strandline_broker.errors import DecodeError, EncodeError
 
 MALFORMED: Final = (struct.error, IndexError, UnicodeDecodeError)
@@ -28,13 +30,13 @@ INT64: Final = struct.Struct(">q")
 NO_UUID: Final = bytes(16)
 """The zero UUID stands for "none" on the wire."""
 Buffer = bytes | bytearray | memoryview
-_MAX_VARINT_SHIFT = 28
+_MAX_VARINT_SHIFT: Final = 28
 """The bit position of the fifth byte of a varint, which is the last byte that a 32-bit value needs."""
-_MAX_STRING_BYTES = 0x7FFF
+_MAX_STRING_BYTES: Final = 0x7FFF
 """The longest string that an int16 length can describe. The encoders apply the limit to compact strings, too."""
-_MAX_CACHED_STRINGS = 4096
+_MAX_CACHED_STRINGS: Final = 4096
 """The number of entries at which a cache of encoded strings is emptied, so that it cannot grow without limit."""
-_MAX_CACHED_STRING_BYTES = 256
+_MAX_CACHED_STRING_BYTES: Final = 256
 """The longest encoded string that is cached. A topic name has at most 249 bytes, so every valid name fits."""
 _ONE_BYTE_VARINTS: Final = tuple(bytes((value,)) for value in range(0x80))
 
@@ -251,8 +253,8 @@ def _encode_compact_string(value: str) -> bytes:
     return encode_uvarint(len(data) + 1) + data
 
 
-_strings = _EncodedStrings(_encode_string)
-_compact_strings = _EncodedStrings(_encode_compact_string)
+_strings: Final = _EncodedStrings(_encode_string)
+_compact_strings: Final = _EncodedStrings(_encode_compact_string)
 
 # With `__getitem__` as the function, a cache hit runs no Python code.
 encode_string: Callable[[str], bytes] = _strings.__getitem__
@@ -286,6 +288,7 @@ def with_correlation_id(frame: bytes, correlation_id: int) -> bytes:
     return frame[:4] + INT32.pack(correlation_id) + frame[8:]
 
 
+@mypyc_attr(native_class=False)
 class ErrorNotingBuffer(bytearray):
     """An output buffer that passes each error code that is written to it, other than NONE, to `on_error`."""
 
@@ -294,6 +297,7 @@ class ErrorNotingBuffer(bytearray):
     on_error: Callable[[int], None]
 
 
+@mypyc_attr(native_class=False)
 class EncodedRow(bytes):
     """An element of a response array that is already encoded, as `cold.encode_row` returns it.
 

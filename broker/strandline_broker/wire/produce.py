@@ -55,21 +55,21 @@ NodeEndpoint = tuple[int, str, int, str | None]
 _NO_LEADER: Final = (-1, -1)
 
 # Requests.
-_unpack_acks_and_timeout = struct.Struct(">hi").unpack_from
-_unpack_index_and_three_bytes = struct.Struct(">iBBB").unpack_from
-_unpack_int16 = struct.Struct(">h").unpack_from
-_unpack_int32 = INT32.unpack_from
+_unpack_acks_and_timeout: Final = struct.Struct(">hi").unpack_from
+_unpack_index_and_three_bytes: Final = struct.Struct(">iBBB").unpack_from
+_unpack_int16: Final = struct.Struct(">h").unpack_from
+_unpack_int32: Final = INT32.unpack_from
 
 # Responses. A partition has its index, error code, base offset, append time and, from version 5 on, log start offset.
-_pack_partition_v3 = struct.Struct(">ihqq").pack
-_pack_partition_v5 = struct.Struct(">ihqqq").pack
+_pack_partition_v3: Final = struct.Struct(">ihqq").pack
+_pack_partition_v5: Final = struct.Struct(">ihqqq").pack
 _NOT_REJECTED: Final = b"\x01\x00\x00"
 """No record errors, a null message and no tagged fields, in flexible versions."""
-_pack_prefix = struct.Struct(">ii").pack  # frame length, correlation id
-_pack_flexible_prefix = struct.Struct(">iiB").pack  # the same, and the number of tagged fields
+_pack_prefix: Final = struct.Struct(">ii").pack  # frame length, correlation id
+_pack_flexible_prefix: Final = struct.Struct(">iiB").pack  # the same, and the number of tagged fields
 # A block with one tagged field: the count, the tag and the size, then the leader's id, epoch and own tagged fields.
-_pack_leader_tag = struct.Struct(">BBBiiB").pack
-_pack_int32 = INT32.pack
+_pack_leader_tag: Final = struct.Struct(">BBBiiB").pack
+_pack_int32: Final = INT32.pack
 
 
 class ProduceRequest:
