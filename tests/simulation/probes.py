@@ -1,18 +1,21 @@
 """Observes the brokers during a schedule: the leader of each epoch, log truncations, and whether replicas agree.
 
-The probes wrap methods of `Partition` for one run, and do not change the product's behaviour.
+The probes are installed for one run, and do not change the product's behaviour.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from tests.harness.partition_probes import probed
 from tests.simulation.loop import current_process
+from tests.simulation.mutant import patched
 
 from strandline_broker.errors import DecodeError, KafkaError
 from strandline_broker.replica.partition import Partition
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.server.volume import Volume
 from strandline_broker.wire.batch import iter_batches, read_header
 
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
 PartitionId = tuple[bytes, int]
 
 
-class Probes:
+class Probes(PartitionProbe):
     """The probes of one run."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -38,22 +41,7 @@ class Probes:
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Watch all partitions of this process's brokers."""
-        lead, cut, start_over = Partition.lead, Partition.truncate_to, Partition.start_over
         mark_clean_stop = Volume.mark_clean_stop
-
-        def watched_lead(partition: Partition, *args: Any, **kwargs: Any) -> None:
-            before = partition.leadership
-            lead(partition, *args, **kwargs)
-            if partition.leadership is not before:
-                self._leads(partition)
-
-        def watched_cut(partition: Partition, offset: int) -> None:
-            self._cuts(partition, offset)
-            cut(partition, offset)
-
-        def watched_start_over(partition: Partition, offset: int, *args: Any) -> None:
-            self.journal.count("logs started over")
-            start_over(partition, offset, *args)
 
         def watched_mark(volume: Volume) -> None:
             # After this point the broker writes nothing more to disk, however its process ends. It only releases its Lease.
@@ -62,16 +50,8 @@ class Probes:
             if node is not None:
                 self.stopped_clean(node)
 
-        watched = {"lead": watched_lead, "truncate_to": watched_cut, "start_over": watched_start_over}
-        for name, method in watched.items():
-            setattr(Partition, name, method)
-        setattr(Volume, "mark_clean_stop", watched_mark)  # noqa: B010 - mypy would not have it assigned
-        try:
+        with probed(self), patched([(Volume, "mark_clean_stop", watched_mark)]):
             yield
-        finally:
-            setattr(Volume, "mark_clean_stop", mark_clean_stop)  # noqa: B010
-            for name, original in {"lead": lead, "truncate_to": cut, "start_over": start_over}.items():
-                setattr(Partition, name, original)
 
     def stopped_clean(self, node: Node) -> None:
         """Record that a broker's current incarnation stops cleanly, so the next one may resume its epochs."""
@@ -81,9 +61,14 @@ class Probes:
         process = current_process()
         return next((node for node in self.cluster.nodes if node.process is process), None)
 
-    def _leads(self, partition: Partition) -> None:
+    def after_start_over(self, partition: Partition, offset: int) -> None:
+        """Count the discarded logs."""
+        self.journal.count("logs started over")
+
+    def after_lead(self, partition: Partition, *, is_new_epoch: bool) -> None:
+        """Check that a new epoch has no other leader, and that the replicas agree."""
         node = self._here()
-        if node is None:
+        if node is None or not is_new_epoch:
             return
         journal = self.journal
         name = f"{partition.topic}-{partition.index}"
@@ -106,7 +91,8 @@ class Probes:
         self._led[key] = now
         self.compare(partition.topic_id, partition.index)
 
-    def _cuts(self, partition: Partition, offset: int) -> None:
+    def before_truncate(self, partition: Partition, offset: int) -> None:
+        """Check that no committed record is truncated."""
         node = self._here()
         journal = self.journal
         journal.count("truncations")

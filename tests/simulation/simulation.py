@@ -113,7 +113,11 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
         unhandled = context.get("exception")
         if not isinstance(unhandled, PowerLoss):
             task = context.get("task")
-            what = unhandled if task is None else task.get_coro().__qualname__
+            what = (
+                unhandled
+                if task is None
+                else getattr(task.get_coro(), "__qualname__", type(task.get_coro()).__name__)
+            )
             journal.violation("unhandled error", f"{context.get('message')}: {what!r}")
     return Verdict(
         schedule.seed, journal.violations, journal.counts, journal.digest(), loop.time(), journal.events

@@ -9,15 +9,17 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from tests.harness.partition_probes import probed
 from tests.simulation.loop import current_process
+from tests.simulation.mutant import patched
 from tests.simulation.probes import read_batches
 
 from strandline_broker.log import retention
 from strandline_broker.log.names import parse_log_directory
 from strandline_broker.replica.partition import Partition
-from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.tiering import archiver
 from strandline_tiered.protocol.machine import Context
 
@@ -34,7 +36,7 @@ TAIL_ENTRIES = 6
 PAGE_ENTRIES = 4
 
 
-class TierProbes:
+class TierProbes(PartitionProbe):
     """The tiering probes of one run."""
 
     def __init__(self, cluster: Cluster, ledger: Ledger) -> None:
@@ -45,58 +47,16 @@ class TierProbes:
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Watch all logs of this process's brokers."""
-        remove_first, ask = retention._remove_first, PartitionTier.request_log_start
-        authorize = PartitionTier.authorize
-        raise_start, start_over, lead = Partition.raise_log_start, Partition.start_over, Partition.lead
+        remove_first = retention._remove_first
 
         def watched_remove_first(log: Log, count: int) -> int:
             self._gives_up(log, log.segments[count].base_offset)
             return remove_first(log, count)
 
-        def watched_ask(tier: PartitionTier, offset: int) -> None:
-            self._asks(tier, offset)
-            ask(tier, offset)
-
-        def watched_raise_start(partition: Partition, offset: int) -> None:
-            self._raises(partition, offset)
-            raise_start(partition, offset)
-
-        def watched_start_over(partition: Partition, offset: int, *args: Any) -> None:
-            start_over(partition, offset, *args)
-            self.ledger.journal.count("replicas begun in the middle", offset > 0)
-            self.ledger.begins_here(self._name(partition), offset, self._who())
-
-        def watched_lead(partition: Partition, *args: Any, **kwargs: Any) -> None:
-            before = partition.leadership
-            lead(partition, *args, **kwargs)
-            if partition.leadership is not before:
-                self.check(self._name(partition))
-
-        def watched_authorize(
-            tier: PartitionTier, offset: int, segment_key: str, *, is_copy: bool = False
-        ) -> None:
-            name = parse_log_directory(tier._log.directory.rpartition("/")[2])
-            if name is not None and name[0] in self.ledger.journal.unclean:
-                self.ledger.releases(name, offset)
-            authorize(tier, offset, segment_key, is_copy=is_copy)
-
         few_entries = partial(Context, tail_entries=TAIL_ENTRIES, page_entries=PAGE_ENTRIES)
-        wrapped: list[tuple[Any, str, Any, Any]] = [
-            (archiver, "Context", Context, few_entries),
-            (retention, "_remove_first", remove_first, watched_remove_first),
-            (PartitionTier, "request_log_start", ask, watched_ask),
-            (PartitionTier, "authorize", authorize, watched_authorize),
-            (Partition, "raise_log_start", raise_start, watched_raise_start),
-            (Partition, "start_over", start_over, watched_start_over),
-            (Partition, "lead", lead, watched_lead),
-        ]
-        for owner, name, _, watched in wrapped:
-            setattr(owner, name, watched)
-        try:
+        patches = [(archiver, "Context", few_entries), (retention, "_remove_first", watched_remove_first)]
+        with probed(self), patched(patches):
             yield
-        finally:
-            for owner, name, original, _ in wrapped:
-                setattr(owner, name, original)
 
     # -- what replicas do ----------------------------------------------------------------------------------------------
 
@@ -130,8 +90,25 @@ class TierProbes:
         journal.event(f"{self._who()} gives up {partition[0]}-{partition[1]} below {offset}")
         self.ledger.begins_here(partition, offset, self._who())
 
-    def _asks(self, tier: PartitionTier, offset: int) -> None:
-        log, node = tier._log, self._here()
+    def after_start_over(self, partition: Partition, offset: int) -> None:
+        """Check that the bucket has the records before the new start."""
+        self.ledger.journal.count("replicas begun in the middle", offset > 0)
+        self.ledger.begins_here(self._name(partition), offset, self._who())
+
+    def after_lead(self, partition: Partition, *, is_new_epoch: bool) -> None:
+        """Check the bucket at every election."""
+        if is_new_epoch:
+            self.check(self._name(partition))
+
+    def before_authorize(self, log: Log, offset: int) -> None:
+        """Report the released records of a topic with unclean elections."""
+        name = parse_log_directory(log.directory.rpartition("/")[2])
+        if name is not None and name[0] in self.ledger.journal.unclean:
+            self.ledger.releases(name, offset)
+
+    def before_request_log_start(self, log: Log, offset: int) -> None:
+        """Report the request, so that the ledger can compare it with the retention settings."""
+        node = self._here()
         partition = self._name_of_log(log)
         if partition is None or node is None or offset <= self.ledger.journal.log_starts[partition]:
             return
@@ -150,7 +127,8 @@ class TierProbes:
         for batch in read_batches(partition, partition.high_watermark).values():
             self.ledger.note(self._name(partition), batch, f"the log of {self._who()}")
 
-    def _raises(self, partition: Partition, offset: int) -> None:
+    def before_raise_log_start(self, partition: Partition, offset: int) -> None:
+        """Report the new log start of a tiered partition."""
         if partition.tier is None or offset <= partition.log_start_offset:
             return
         name = self._name(partition)

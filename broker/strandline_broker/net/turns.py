@@ -34,7 +34,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 _Result = TypeVar("_Result")
@@ -126,6 +126,22 @@ class Share:
             parent = share._parent
 
 
+class SimulatedLoad(Protocol):
+    """Supplies the durations of work on a virtual clock, where work takes no time and the loop would never be contended."""
+
+    def spent_s(self, measured_s: float) -> float:
+        """Return the duration of work that ran without waiting."""
+        ...
+
+    def charged_s(self, measured_s: float) -> float:
+        """Return the duration of a turn."""
+        ...
+
+    def call_in_next_pass(self, serve: Callable[[], None]) -> None:
+        """Call `serve` once the rest of the current pass has taken its time."""
+        ...
+
+
 class Turns:
     """The scheduler of one event loop.
 
@@ -148,6 +164,8 @@ class Turns:
         """Whether work must `wait`. Otherwise, the caller runs it at once and calls `spend`."""
         self.turn_s = LONE_TURN_S
         """The current length of a turn."""
+        self.simulated_load: SimulatedLoad | None = None
+        """None except in tests."""
         self._waiting_count = 0
         # How much longer work may run without waiting. See `spend`.
         self._budget_s = PASS_S
@@ -172,6 +190,8 @@ class Turns:
         1. The first may be used up over many passes. `_serve` is then scheduled, and will run in the next pass.
         2. If the second is used up before `_serve` has run, all of that work was in one pass, and the loop is contended.
         """
+        if self.simulated_load is not None:
+            duration_s = self.simulated_load.spent_s(duration_s)
         self._budget_s -= duration_s
         if self._budget_s < 0:
             if not self._is_scheduled:
@@ -222,7 +242,10 @@ class Turns:
 
     def _schedule(self) -> None:
         self._is_scheduled = True
-        self._loop.call_soon(self._serve)
+        if self.simulated_load is None:
+            self._loop.call_soon(self._serve)
+        else:
+            self.simulated_load.call_in_next_pass(self._serve)
 
     def _serve(self) -> None:
         """Serve the turns of one pass, and renew the budget."""
@@ -240,7 +263,10 @@ class Turns:
                 self._loop.call_exception_handler({"message": f"{work!r} failed", "exception": error})
             started_at = now
             now = self._loop.time()
-            share.charge(min(now - started_at, CREDIT_S))
+            duration_s = min(now - started_at, CREDIT_S)
+            if self.simulated_load is not None:
+                duration_s = self.simulated_load.charged_s(duration_s)
+            share.charge(duration_s)
             if now >= pass_end:
                 break
         self._budget_s = PASS_S

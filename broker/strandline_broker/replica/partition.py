@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.log import Log
     from strandline_broker.log.producers import ProducerEntry, Verification
+    from strandline_broker.replica.probe import PartitionProbe
     from strandline_broker.replica.remote import RemoteLog, TailState
     from strandline_broker.seams.disk import FileSlice
     from strandline_cluster.model import PartitionState, ReplicaRef
@@ -187,6 +188,7 @@ class Partition:
         "log",
         "min_isr",
         "pending_appends",
+        "probe",
         "replica_waiters",
         "replicated_in",
         "replicated_out",
@@ -211,6 +213,7 @@ class Partition:
         hidden: bool = False,
         unfit_epoch: int = -1,
         on_store_update: Callable[[], None] | None = None,
+        probe: PartitionProbe | None = None,
     ) -> None:
         """`high_watermark` is the last one known to this broker. `hidden` means that the topic is deleted but not purged.
 
@@ -221,8 +224,10 @@ class Partition:
         self.topic_id = topic_id
         self.index = index
         self.log = log
+        self.probe = probe
+        """None except in tests (`replica.probe`)."""
         log.on_written = self.synced
-        self.tier = PartitionTier(log, self._notify_followers) if log.tier is not None else None
+        self.tier = PartitionTier(log, self._notify_followers, probe) if log.tier is not None else None
         """The remote tier, or None if the partition is not tiered."""
         self._fsync = flush is FlushMode.FSYNC
         self.high_watermark = max(log.start_offset, min(high_watermark, log.synced_end))
@@ -329,6 +334,8 @@ class Partition:
             self.finish_alignment()
         self.advance_high_watermark()
         self._wake_delete_records()
+        if self.probe is not None:
+            self.probe.after_lead(self, is_new_epoch=False)
 
     def _begin_epoch(
         self,
@@ -360,6 +367,8 @@ class Partition:
             self.leadership.attempt(attempt)
         self._wake_fetches(0)
         self.advance_high_watermark()
+        if self.probe is not None:
+            self.probe.after_lead(self, is_new_epoch=True)
 
     def await_alignment(self) -> None:
         """Stop serving, because this leader has requested an epoch in which the bucket's records replace its log."""
@@ -503,6 +512,8 @@ class Partition:
 
         Raises KafkaError, DeepValidationRequiredError.
         """
+        if self.probe is not None:
+            self.probe.before_stage(self)
         if (
             not self.is_leader
             or self.alignment is _ALIGNING_LOG
@@ -529,6 +540,8 @@ class Partition:
         row.append_time_ms = staged.log_append_time_ms
         row.log_start_offset = self.log.start_offset if self.tier is None else self.tier.log_start
         self._staged.append((waiter, row, staged.last_offset + 1))
+        if self.probe is not None:
+            self.probe.after_stage(self, records, row.base_offset)
         return len(self._staged) == 1
 
     def _admit_first_batch(self, records: memoryview, now_ms: int) -> None:
@@ -633,6 +646,8 @@ class Partition:
         offset = self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
         row.base_offset = offset
         self._staged.append((waiter, row, offset + 1))
+        if self.probe is not None:
+            self.probe.after_marker(self, offset)
         return len(self._staged) == 1
 
     def append_own_marker(self, marker: Marker, now_ms: int) -> None:
@@ -785,6 +800,8 @@ class Partition:
         unchanged while the ISR is smaller than `min.insync.replicas` (design section 3.2), and while the alignment may
         still discard this log.
         """
+        if self.probe is not None and self.probe.holds_high_watermark(self):
+            return
         leadership = self.leadership
         if leadership is None or leadership.is_below_min_isr or self.alignment is _ALIGNING_LOG:
             return
@@ -815,6 +832,8 @@ class Partition:
         if self.stable_waiters:
             self._wake_stable()
         self._notify_followers()
+        if self.probe is not None:
+            self.probe.after_advance(self)
 
     @property
     def leader_epoch_start_offset(self) -> int:
@@ -891,6 +910,8 @@ class Partition:
 
     def truncate_to(self, offset: int) -> None:
         """Truncate the log to `offset`, where it diverges from the leader's. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        if self.probe is not None:
+            self.probe.before_truncate(self, offset)
         if offset < self.high_watermark:
             logger.warning(
                 "%r: truncating to %d, below the high watermark %d", self, offset, self.high_watermark
@@ -1127,7 +1148,7 @@ class Partition:
     def start_tiering(self) -> PartitionTier:
         """Enable tiered storage for this partition. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if self.tier is None:
-            self.tier = PartitionTier(self.log, self._notify_followers)
+            self.tier = PartitionTier(self.log, self._notify_followers, self.probe)
         return self.tier
 
     def raise_log_start(self, offset: int) -> None:
@@ -1135,6 +1156,8 @@ class Partition:
 
         `offset` must not exceed the log end. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
+        if self.probe is not None:
+            self.probe.before_raise_log_start(self, offset)
         if self.tier is not None:
             self.tier.raise_log_start(offset)
         self.log.advance_start(offset)
@@ -1172,6 +1195,8 @@ class Partition:
         if self.leadership is not None:
             self.log.epochs.assign(self.leader_epoch, offset)
             self.leadership.begin_at(offset)
+        if self.probe is not None:
+            self.probe.after_start_over(self, offset)
 
     def begin_download(self, start_offset: int, end_offset: int) -> None:
         """Discard the log of an aligning leader, which is about to append this range from the bucket.

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.boundaries import LogTier
     from strandline_broker.log.log import Log
+    from strandline_broker.replica.probe import PartitionProbe
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.fetch import DeletionGuard, TierStart
 
@@ -53,6 +54,7 @@ class PartitionTier:
         "_deferred_log_start",
         "_log",
         "_moved",
+        "_probe",
         "_seal_offset",
         "follower_starts",
         "frozen_at",
@@ -68,7 +70,7 @@ class PartitionTier:
         "wanted_log_start",
     )
 
-    def __init__(self, log: Log, moved: Callable[[], None]) -> None:
+    def __init__(self, log: Log, moved: Callable[[], None], probe: PartitionProbe | None = None) -> None:
         """Enable tiering for `log`. `moved` notifies followers and DeleteRecords requests of a changed offset.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR).
@@ -76,6 +78,7 @@ class PartitionTier:
         log.start_tiering()
         self._log = log
         self._moved = moved
+        self._probe = probe
         self._seal_offset = -1
         """While leading: the last offset that `request_seal` has accepted."""
         self.remote: RemoteLog | None = None
@@ -170,6 +173,8 @@ class PartitionTier:
         `segment_key` is the segment object that ends at `offset`. New replicas read their initial state from it.
         `is_copy` means that the manifest is that of a compacted log, which is never offloaded.
         """
+        if self._probe is not None:
+            self._probe.before_authorize(self._log, offset)
         assert self.remote is not None, "the manifest must be loaded first"
         assert offset <= self.remote.end_offset, "the offset must not exceed the manifest's end"
         self._log.append_times.note_uploaded(offset)
@@ -360,6 +365,8 @@ class PartitionTier:
 
         Otherwise a deposed leader could delete records that its successor still serves.
         """
+        if self._probe is not None:
+            self._probe.before_request_log_start(self._log, offset)
         if self.frozen_at is not None:
             self._deferred_log_start = max(self._deferred_log_start, offset)
         elif offset > self.wanted_log_start:

@@ -16,6 +16,7 @@ from tests.simulation.combined.shares import GROUP, WORKERS
 from tests.simulation.schedule import Step
 
 from strandline_broker.net.connection import Connection
+from strandline_broker.net.server import Server
 from strandline_cluster.acl import AclRule
 from strandline_cluster.model import ACCESS_RULES, CREATED_BY_KAFKA_ADMIN, AccessRules
 from strandline_cluster.store import NotFound
@@ -66,13 +67,13 @@ class Access(Feature):
 
     def patches(self) -> list[Patch]:
         """Give each connection the principal of its host, because simulated clients do not authenticate."""
-        init = Connection.__init__
+        serve = Server._serve
 
-        def authenticated(connection: Connection, *arguments: Any) -> None:
-            init(connection, *arguments)
+        def serve_authenticated(server: Server, listener: Any, connection: Connection) -> None:
             connection.principal = self.world.principals.get(connection.peer[0], connection.principal)
+            serve(server, listener, connection)
 
-        return [(Connection, "__init__", authenticated)]
+        return [(Server, "_serve", serve_authenticated)]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""

@@ -9,18 +9,17 @@ from typing import TYPE_CHECKING, Any
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.simulation.combined.feature import Action, Draft, Feature
 
-from strandline_broker.log.cold_reads import ColdReads
 from strandline_broker.log.segment import Segment
 
 if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
 
-    from strandline_broker.log.cold_reads import Load
 
 _INTERVAL_S = 0.7
 _READERS = frozenset(
     {"FetchHandler._read", "ReplicaFetchHandler._read", "PartitionReader.acquire", "ColdReads.run"}
 )
+"""The functions that must not wait. A compiled function has no frame, so only its `with cold_reads:` block reveals it."""
 
 
 class ColdPages(Feature):
@@ -36,26 +35,29 @@ class ColdPages(Feature):
 
     def patches(self) -> list[Patch]:
         """Count the loads, and observe the reads that wait."""
-        finish_step, note_access = ColdReads._finish_step, SimDisk._note_cold_access
+        load, note_access = SimDisk.load, SimDisk._note_cold_access
 
-        def counted_step(reads: ColdReads, load: Load, step: asyncio.Future[None]) -> None:
+        def counted_load(disk: SimDisk, path: str, offset: int, length: int) -> None:
             self.journal.count("cold reads")
-            finish_step(reads, load, step)
+            load(disk, path, offset, length)
 
         def checked_access(disk: SimDisk, path: str) -> None:
             note_access(disk, path)
-            callers = disk.cold_on_loop.pop()[1] if disk.cold_on_loop else []
-            if not _READERS.isdisjoint(callers) and not self._was_just_loaded(disk, path):
-                self.journal.violation("event loop waits for a read", f"{path} in {' < '.join(callers[:12])}")
+            if disk.cold_on_loop:
+                self._check_wait(disk, *disk.cold_on_loop.pop())
 
-        return [(ColdReads, "_finish_step", counted_step), (SimDisk, "_note_cold_access", checked_access)]
+        return [(SimDisk, "load", counted_load), (SimDisk, "_note_cold_access", checked_access)]
 
-    def _was_just_loaded(self, disk: SimDisk, path: str) -> bool:
-        """Return whether the broker may rely on a load of this file, even if its pages were evicted again."""
+    def _check_wait(self, disk: SimDisk, path: str, callers: list[str]) -> None:
         brokers = [node.broker for node in self.world.cluster.nodes if node.disk is disk and node.broker]
-        return any(
-            path.startswith(loaded) for broker in brokers for loaded, _ in broker.logs.cold_reads._outcomes
+        cold_reads = [broker.logs.cold_reads for broker in brokers]
+        is_reader = not _READERS.isdisjoint(callers) or any(reads._depth for reads in cold_reads)
+        # A broker may rely on a recent load, even if the pages were evicted again.
+        was_just_loaded = any(
+            path.startswith(loaded) for reads in cold_reads for loaded, _ in reads._outcomes
         )
+        if is_reader and not was_just_loaded:
+            self.journal.violation("event loop waits for a read", f"{path} in {' < '.join(callers[:12])}")
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""

@@ -66,27 +66,23 @@ class Compaction(Feature):
             draft.constants["OFFLINE_TIMEOUT_S"] = rng.choice((0.0, 0.0, 3.0))
             draft.constants["CATCH_UP_TIMEOUT_S"] = rng.choice((0.001, 3.0))
 
+    def after_start_over(self, partition: Partition, offset: int) -> None:
+        """Count the discarded logs of compacted topics."""
+        self.journal.count("compacted logs copied again", partition.log.config.compact)
+
+    def after_marker(self, partition: Partition, offset: int) -> None:
+        """Record where markers were written."""
+        log = (self.journal.label(partition.topic, partition.topic_id), partition.index)
+        self._marker_offsets.setdefault(log, set()).add(offset)
+
     def patches(self) -> list[Patch]:
-        """Observe markers and discarded logs. Give internal topics small segments, so that they are compacted too."""
-        write_marker, start_over = Partition.write_marker, Partition.start_over
+        """Give internal topics small segments, so that they are compacted too."""
         internal_config, constants = internal_topics._compacted, self.world.schedule.constants
-
-        def observed_start_over(partition: Partition, *args: Any) -> None:
-            self.journal.count("compacted logs copied again", partition.log.config.compact)
-            start_over(partition, *args)
-
-        def observed_write_marker(partition: Partition, waiter: Any, row: Any, *rest: Any) -> bool:
-            first = write_marker(partition, waiter, row, *rest)
-            log = (self.journal.label(partition.topic, partition.topic_id), partition.index)
-            self._marker_offsets.setdefault(log, set()).add(row.base_offset)
-            return first
 
         def small_segments(*args: Any) -> dict[str, str]:
             return internal_config(*args) | {"internal.segment.bytes": str(_INTERNAL_SEGMENT_BYTES)}
 
         return [
-            (Partition, "write_marker", observed_write_marker),
-            (Partition, "start_over", observed_start_over),
             (internal_topics, "_compacted", small_segments),
             *((compaction, name, constants[name]) for name in _TIMEOUTS if name in constants),
         ]

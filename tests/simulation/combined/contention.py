@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 
-from strandline_broker.net.turns import CREDIT_S, Share, Turns
+from strandline_broker.net.server import Server
+from strandline_broker.net.turns import CREDIT_S, Turns
 
 if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
@@ -23,8 +25,8 @@ class Contention(Feature):
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._rng = random.Random(f"contention {world.schedule.seed}")
-        self._is_active = False
+        self.rng = random.Random(f"contention {world.schedule.seed}")
+        self.is_active = False
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -33,41 +35,50 @@ class Contention(Feature):
             draft.add_step(rng, "contend", {"lasts": round(rng.uniform(2, 12), 3)})
 
     def patches(self) -> list[Patch]:
-        """See `Feature.patches`."""
-        spend, schedule, charge = Turns.spend, Turns._schedule, Share.charge
+        """Put a simulated load on the event loop of every broker."""
+        init = Server.__init__
 
-        def spend_more(turns: Turns, duration_s: float) -> None:
-            spend(turns, self._rng.uniform(0, CREDIT_S) if self._is_active else duration_s)
-            if self._is_active:
-                # With a negative length, a turn handles one request, and that request defers its batches.
-                turns.turn_s = self._rng.choice((-1.0, 1.0))
-            else:
-                turns.turn_s = abs(turns.turn_s)
+        def init_with_load(server: Server, *arguments: Any, **keywords: Any) -> None:
+            init(server, *arguments, **keywords)
+            server.turns.simulated_load = _Load(self, server.turns)
 
-        def schedule_later(turns: Turns) -> None:
-            if self._is_active:
-                turns._is_scheduled = True
-                turns._loop.call_later(self._rng.uniform(0, _MAX_WAIT_S), turns._serve)
-            else:
-                schedule(turns)
-
-        def charge_more(share: Share, duration_s: float) -> None:
-            self.journal.count("contended turns")
-            charge(share, duration_s + self._rng.uniform(0, CREDIT_S))
-
-        return [
-            (Turns, "spend", spend_more),
-            (Turns, "_schedule", schedule_later),
-            (Share, "charge", charge_more),
-        ]
+        return [(Server, "__init__", init_with_load)]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
         return {"contend": self._contend}
 
     async def _contend(self, details: dict[str, Any]) -> None:
-        self._is_active = True
+        self.is_active = True
         try:
             await asyncio.sleep(details["lasts"])
         finally:
-            self._is_active = False
+            self.is_active = False
+
+
+class _Load:
+    """The `SimulatedLoad` of one broker."""
+
+    def __init__(self, contention: Contention, turns: Turns) -> None:
+        self._contention = contention
+        self._rng = contention.rng
+        self._turns = turns
+        self._loop = asyncio.get_running_loop()
+
+    def spent_s(self, measured_s: float) -> float:
+        if not self._contention.is_active:
+            self._turns.turn_s = abs(self._turns.turn_s)
+            return measured_s
+        # With a negative length, a turn handles one request, and that request defers its batches.
+        self._turns.turn_s = self._rng.choice((-1.0, 1.0))
+        return self._rng.uniform(0, CREDIT_S)
+
+    def charged_s(self, measured_s: float) -> float:
+        self._contention.journal.count("contended turns")
+        return measured_s + self._rng.uniform(0, CREDIT_S)
+
+    def call_in_next_pass(self, serve: Callable[[], None]) -> None:
+        if self._contention.is_active:
+            self._loop.call_later(self._rng.uniform(0, _MAX_WAIT_S), serve)
+        else:
+            self._loop.call_soon(serve)

@@ -13,6 +13,7 @@ from tests.simulation.admin import Admin
 from tests.simulation.combined.history import History
 from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan, TransactionPlan
 
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_cluster.acl import Permission
 
 if TYPE_CHECKING:
@@ -142,8 +143,11 @@ class World:
                 )
 
 
-class Feature:
-    """One feature of the product in the combined mode. The methods are listed in the order in which a run calls them."""
+class Feature(PartitionProbe):
+    """One feature of the product in the combined mode. The methods are listed in the order in which a run calls them.
+
+    A feature is also a probe of every partition.
+    """
 
     counts: ClassVar[tuple[str, ...]] = ()
     """The counts that show that a run exercised the feature. A test requires each of them to be above zero."""
@@ -157,7 +161,7 @@ class Feature:
         """Add topics, broker settings and steps to a schedule."""
 
     def patches(self) -> list[Patch]:
-        """Return the probes to install in the product for the duration of the run."""
+        """Return the patches to install for the duration of the run. They must not touch a hot module."""
         return []
 
     def start(self) -> None:

@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
+from tests.harness.partition_probes import probed
 from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import BucketDamage
@@ -179,7 +180,7 @@ class Combined:
     @contextlib.contextmanager
     def installed(self) -> Iterator[Combined]:
         """Install the features' probes."""
-        with contextlib.ExitStack() as stack:
+        with probed(*self._features), contextlib.ExitStack() as stack:
             for feature in self._features:
                 stack.enter_context(patched(feature.patches()))
             yield self

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from tests.simulation.combined import checks
 from tests.simulation.combined.clients import Reader, Recorder, write_plain, write_transactions
@@ -20,7 +20,6 @@ from strandline_broker.wire.batch import iter_records
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
     from tests.simulation.combined.checks import Finding
-    from tests.simulation.mutant import Patch
 
 _COMPACTED_WEIGHT = 3
 """The cleaner removes a tombstone only while new segments keep arriving, so compacted topics get more records."""
@@ -53,18 +52,11 @@ class Records(Feature):
                 step.details["partition"] = 0
             draft.add_step(rng, step.kind, step.details)
 
-    def patches(self) -> list[Patch]:
+    def after_stage(self, partition: Partition, records: memoryview, base_offset: int) -> None:
         """Observe which topic id takes each batch. The Produce response has only the name, which can be reused."""
-        stage = Partition.stage
-
-        def observed_stage(partition: Partition, waiter: Any, row: Any, records: Any, *rest: Any) -> bool:
-            first = stage(partition, waiter, row, records, *rest)
-            if partition.topic in self.journal.deletable:
-                batch = (id_of(next(iter_records(records))), row.base_offset)
-                self._labels[batch] = self.journal.label(partition.topic, partition.topic_id)
-            return first
-
-        return [(Partition, "stage", observed_stage)]
+        if partition.topic in self.journal.deletable:
+            batch = (id_of(next(iter_records(records))), base_offset)
+            self._labels[batch] = self.journal.label(partition.topic, partition.topic_id)
 
     def _label_of(self, write: Write, offset: int) -> str:
         topic = write.partition[0]

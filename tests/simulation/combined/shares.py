@@ -107,8 +107,8 @@ class Shares(Feature):
             draft.add_step(rng, "reset-share-offset", {"topic": topic, "share": round(rng.uniform(0, 1), 2)})
 
     def patches(self) -> list[Patch]:
-        """Observe acquisitions, and the elections of partitions that may lose records."""
-        lead, acquire = Partition.lead, SharePartitionLeader.acquire
+        """Observe acquisitions."""
+        acquire = SharePartitionLeader.acquire
 
         def observed_acquire(leader: SharePartitionLeader, *arguments: Any, **keywords: Any) -> Any:
             ranges, parts = acquire(leader, *arguments, **keywords)
@@ -116,16 +116,16 @@ class Shares(Feature):
                 self._note_acquisition(leader, arguments[1].member_id, ranges)
             return ranges, parts
 
-        def observed_lead(partition: Partition, *arguments: Any, **keywords: Any) -> None:
-            lead(partition, *arguments, **keywords)
-            if partition.topic in self.journal.unclean and self._group is not None:
-                log, elections = (partition.topic, partition.index), self._group.history.elections
-                election, epochs = Election(log, partition.leader_epoch), partition.log.epochs.entries
-                if election not in elections:
-                    elections[election] = divergence(self._epochs.get(log, epochs), epochs)
-                    self._epochs[log] = epochs
+        return [(SharePartitionLeader, "acquire", observed_acquire)]
 
-        return [(Partition, "lead", observed_lead), (SharePartitionLeader, "acquire", observed_acquire)]
+    def after_lead(self, partition: Partition, *, is_new_epoch: bool) -> None:
+        """Observe the elections of partitions that may lose records."""
+        if partition.topic in self.journal.unclean and self._group is not None:
+            log, elections = (partition.topic, partition.index), self._group.history.elections
+            election, epochs = Election(log, partition.leader_epoch), partition.log.epochs.entries
+            if election not in elections:
+                elections[election] = divergence(self._epochs.get(log, epochs), epochs)
+                self._epochs[log] = epochs
 
     def _note_acquisition(
         self, leader: SharePartitionLeader, member: str, ranges: list[AcquiredRecords]

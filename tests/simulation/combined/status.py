@@ -17,16 +17,16 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from tests.harness.partition_probes import RejectedAppends, StuckHighWatermark, injected
 from tests.harness.problem_polls import problems_of
 from tests.simulation import messages
 from tests.simulation.combined.coordinator_canaries import CANARIES, CANARY, Canary
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
-from tests.simulation.mutant import Patch, patched
+from tests.simulation.mutant import Patch
 
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.replica.partition import Partition
+from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.internal_topics import (
     CONSUMER_OFFSETS,
@@ -78,17 +78,6 @@ _BROKER_CAUSES = ("DiskStalled", "BrokersNotReporting")
 
 def _ready_of(status: dict[str, Any]) -> dict[str, str]:
     return next(entry for entry in status["conditions"] if entry["type"] == "Ready")
-
-
-def _reject_appends(topic: str) -> Patch:
-    stage = Partition.stage
-
-    def rejecting(partition: Partition, *arguments: Any) -> Any:
-        if partition.topic == topic:
-            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "injected")
-        return stage(partition, *arguments)
-
-    return Partition, "stage", rejecting
 
 
 class Status(Feature):
@@ -172,14 +161,13 @@ class Status(Feature):
 
     @contextlib.contextmanager
     def _broken(self, how: str) -> Iterator[None]:
-        cluster, advance = self.world.cluster, Partition.advance_high_watermark
+        cluster = self.world.cluster
         nodes = [node for node in cluster.nodes if node.in_use]
         with contextlib.ExitStack() as undo:
             if topic := _STUCK_TOPICS.get(how):
-                stuck = lambda partition: None if partition.topic == topic else advance(partition)  # noqa: E731
-                undo.enter_context(patched([(Partition, "advance_high_watermark", stuck)]))
+                undo.enter_context(injected(StuckHighWatermark(topic)))
             elif topic := _REJECTING_TOPICS.get(how):
-                undo.enter_context(patched([_reject_appends(topic)]))
+                undo.enter_context(injected(RejectedAppends(topic, "injected")))
             elif topic := _CUT_COORDINATORS.get(how):
                 for link in self._links_to_coordinator(topic):
                     cluster.network.cut(*link)

@@ -18,7 +18,6 @@ from tests.simulation import probes
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.schedule import BROKERS, VOLUME_ROLLBACKS, Step
 
-from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.small_files import SMALL_FILES
 from strandline_broker.problems import Kind, Problems, Tier
@@ -87,7 +86,6 @@ class Volumes(Feature):
         super().__init__(world)
         self._flips: list[Flip] = []
         self._damaged_files: set[tuple[int, str]] = set()
-        self._is_client = False
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -117,19 +115,14 @@ class Volumes(Feature):
                     rng, "flip-file", details | {"kind": rng.choice(PARTITION_FILES + BROKER_FILES)}
                 )
 
+    def before_client_read(self, partition: Partition) -> None:
+        """Make consumers retry on damaged logs."""
+        self._reject_if_damaged(partition.log)
+
     def patches(self) -> list[Patch]:
-        """Make clients retry on damaged logs, let the other probes see through the damage, and observe the reports."""
-        read, records, acquire = FetchHandler._read, FetchHandler._records, PartitionReader._acquire_local
+        """Make workers retry on damaged logs, let the other probes see through the damage, and observe the reports."""
+        acquire = PartitionReader._acquire_local
         record_repair, record_loss = Problems.record_repair, Problems.record_loss
-
-        def noted_read(handler: FetchHandler, connection: Any, *rest: Any, **keywords: Any) -> Any:
-            self._is_client = not connection.listener.internal
-            return read(handler, connection, *rest, **keywords)
-
-        def checked_records(handler: FetchHandler, partition: Partition, *rest: Any, **keywords: Any) -> Any:
-            if self._is_client:
-                self._reject_if_damaged(partition.log)
-            return records(handler, partition, *rest, **keywords)
 
         def checked_acquire(reader: PartitionReader, *rest: Any, **keywords: Any) -> Any:
             self._reject_if_damaged(reader._partition.log)
@@ -149,8 +142,6 @@ class Volumes(Feature):
             record_loss(problems, partition, tier, what)
 
         return [
-            (FetchHandler, "_read", noted_read),
-            (FetchHandler, "_records", checked_records),
             (PartitionReader, "_acquire_local", checked_acquire),
             (Problems, "record_repair", noted_repair),
             (Problems, "record_loss", noted_loss),

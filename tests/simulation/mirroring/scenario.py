@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from tests.harness.partition_probes import probed
 from tests.simulation.mirroring import checks, clients, differences
 from tests.simulation.mirroring.changes import Administrator
 from tests.simulation.mirroring.history import OWN
@@ -48,7 +49,7 @@ class MirrorScenario:
     async def run(self, loop: VirtualLoop) -> None:
         """Run the schedule."""
         self._world = world = World(loop, self._journal, self._schedule)
-        with patched([*world.patches(), (rules, "QUIET_S", checks.QUIET_S)]):
+        with probed(world), patched([(rules, "QUIET_S", checks.QUIET_S)]):
             await world.start()
             watcher = loop.create_task(self._watch())
             await self._run_steps()

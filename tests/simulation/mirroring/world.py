@@ -16,6 +16,7 @@ from tests.simulation.mirroring.schedule import COMPACTED, READER, REPLICAS, SOU
 from tests.simulation.mirroring.sites import CopierHost, Site
 
 from strandline_broker.replica.partition import Partition
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cluster.model import TOPIC, new_object
 from strandline_cluster.store import NotFound
@@ -25,14 +26,13 @@ if TYPE_CHECKING:
     from tests.simulation.journal import Journal
     from tests.simulation.loop import VirtualLoop
     from tests.simulation.mirroring.schedule import MirrorSchedule
-    from tests.simulation.mutant import Patch
     from tests.simulation.schedule import TopicPlan
 
 Details = dict[str, Any]
 TOPICS = (COMPACTED, TIERED, UNCLEAN)
 
 
-class World:
+class World(PartitionProbe):
     """The source with its clients, the target, and two machines for copiers."""
 
     def __init__(self, loop: VirtualLoop, journal: Journal, schedule: MirrorSchedule) -> None:
@@ -71,28 +71,23 @@ class World:
         """Return the current cluster of a side."""
         return self.source if side == SOURCE else self.target
 
-    def patches(self) -> list[Patch]:
-        """Observe the high watermarks of all leaders, and the log starts that the source's leaders choose."""
-        advance, raise_start = Partition.advance_high_watermark, Partition.raise_log_start
-        observer = self.observer
+    def holds_high_watermark(self, partition: Partition) -> bool:
+        """Hold nothing, but observe the records that a new leader has inherited as committed."""
+        self.after_advance(partition)
+        return False
 
-        def observed_advance(partition: Partition) -> None:
-            advance(partition)
-            if partition.is_leader and not partition.log.failed:
-                observer.observe(partition, in_source=self.source.is_running_here())
+    def after_advance(self, partition: Partition) -> None:
+        """Observe the high watermarks of all leaders."""
+        if partition.is_leader and not partition.log.failed:
+            self.observer.observe(partition, in_source=self.source.is_running_here())
 
-        def observed_raise_start(partition: Partition, offset: int) -> None:
-            if self.source.is_running_here():
-                key = (partition.topic, partition.index)
-                if partition.is_leader and offset > partition.log_start_offset:
-                    self._note_change(Fact(key[0], "start", f"{key[0]}-{key[1]}"))
-                observer.source_starts[key] = max(observer.source_starts[key], offset)
-            raise_start(partition, offset)
-
-        return [
-            (Partition, "advance_high_watermark", observed_advance),
-            (Partition, "raise_log_start", observed_raise_start),
-        ]
+    def before_raise_log_start(self, partition: Partition, offset: int) -> None:
+        """Observe the log starts that the source's leaders choose."""
+        if self.source.is_running_here():
+            key = (partition.topic, partition.index)
+            if partition.is_leader and offset > partition.log_start_offset:
+                self._note_change(Fact(key[0], "start", f"{key[0]}-{key[1]}"))
+            self.observer.source_starts[key] = max(self.observer.source_starts[key], offset)
 
     def _note_change(self, fact: Fact) -> None:
         self.administrator.changed_at[fact] = self.loop.time()

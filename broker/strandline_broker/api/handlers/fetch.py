@@ -561,6 +561,8 @@ class FetchHandler:
                 aborted: list[tuple[int, int]] | None = [] if committed else None
                 is_at_end = offset == (partition.last_stable_offset if committed else high_watermark)
                 if not is_at_end or offset < local_start:
+                    if partition.probe is not None and not connection.listener.internal:
+                        partition.probe.before_client_read(partition)
                     room = (remaining_bytes, byte_count == 0)
                     records, aborted = self._records(partition, target, request, reads, room, final=final)
             except KafkaError as error:

@@ -531,6 +531,8 @@ class ReplicaFetchHandler:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         replica_id, limit = result.request.replica_id, self._limit
         wait_s = self._throttle_delay_s(partition, replica_id, result.now)
+        if partition.probe is not None:
+            wait_s = max(wait_s, partition.probe.follower_delay_s(partition, replica_id))
         if wait_s > 0:
             result.throttled[target.name] = wait_s
             return None
