@@ -1,7 +1,7 @@
 """Measures how much of its time an event loop has work. That fraction, from 0 to 1, is a broker's load.
 
 An event loop is idle only while it waits in its selector. `TimedSelector` therefore times these waits, and counts the
-remaining time as busy. It also provides the direct access to epoll that `seams.event_loop` needs.
+remaining time as busy. It also provides the `Poller` that `seams.event_loop` needs.
 
 Unlike CPU time, busy time includes the waits for a processor that a CPU limit or a busy node causes.
 `python -m benchmarks.load_signals` compares both.
@@ -18,14 +18,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from strandline_broker.seams import system
+from strandline_broker.seams.poller import Poller
 
-# Only Linux's `select` module defines these two.
-_EPOLLIN = 1
-_EPOLLONESHOT = 1 << 30
-_MAX_EVENTS = 512
-"""The most events that one poll returns. Further ready descriptors are reported by the next poll."""
-_MAX_WAIT_S = 3600.0
-"""The longest single wait. A loop without timers has an infinite deadline, but epoll rejects timeouts of over 24 days."""
 _THREAD_SCHEDSTAT = "/proc/thread-self/schedstat"
 """Where Linux reports how long a thread has run and has waited for a processor. The sum is its *runnable time*."""
 
@@ -55,9 +49,8 @@ class TimedSelector(selectors.DefaultSelector):
             self._schedstat = io.FileIO(schedstat)
         # The thread's runnable time when `_totals` was updated.
         self._runnable_s = self._read_runnable_s(default=0.0)
-        # A second handle of the selector's epoll instance. `wait` polls it directly, which saves translating each event
-        # into the objects of the `selectors` module.
-        self._epoll = system.epoll.fromfd(os.dup(self.fileno())) if system.epoll else None
+        self.poller = Poller(self.fileno(), monotonic) if system.epoll else None
+        """A faster way to wait than `select`, if the system has epoll. Its waits are counted too."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Wait for events. The loop passes a timeout of zero if it has other work, which is not idle time."""
@@ -68,28 +61,10 @@ class TimedSelector(selectors.DefaultSelector):
         self._waited_s += self._monotonic() - started_at
         return events
 
-    def wait(self, deadline: float) -> tuple[list[tuple[int, int]], float]:
-        """Wait until a descriptor is ready or the clock reaches `deadline`. Return epoll's own events and the time."""
-        assert self._epoll is not None, "the caller has checked that the system has epoll"
-        started_at = self._monotonic()
-        if deadline <= started_at:
-            return self._epoll.poll(0, _MAX_EVENTS), started_at
-        timeout_s = deadline - started_at
-        events = self._epoll.poll(timeout_s if timeout_s < _MAX_WAIT_S else _MAX_WAIT_S, _MAX_EVENTS)
-        now = self._monotonic()
-        self._waited_s += now - started_at
-        return events, now
-
-    def set_paused(self, fd: int, *, is_paused: bool) -> None:
-        """Stop or resume the events of a descriptor that is registered only for reading."""
-        assert self._epoll is not None, "the caller has checked that the system has epoll"
-        # epoll reports a hang-up even with an empty mask. With EPOLLONESHOT, it does so only once.
-        self._epoll.modify(fd, _EPOLLONESHOT if is_paused else _EPOLLIN)
-
     def close(self) -> None:
         """Release the descriptors."""
-        if self._epoll is not None:
-            self._epoll.close()
+        if self.poller is not None:
+            self.poller.close()
         if self._schedstat is not None:
             self._schedstat.close()
         super().close()
@@ -105,6 +80,8 @@ class TimedSelector(selectors.DefaultSelector):
         """
         elapsed_s = self._monotonic() - self._created_at
         runnable_s = self._read_runnable_s(default=self._runnable_s)
+        if self.poller is not None:
+            self._waited_s += self.poller.take_waited_s()
         interval_s = elapsed_s - self._totals.elapsed_s
         outside_waits_s = interval_s - self._waited_s
         runnable_in_interval_s = min(runnable_s - self._runnable_s, interval_s)

@@ -147,17 +147,18 @@ def test_cancelled_timers_do_not_accumulate():
         loop.call_at(1, calls.append, "kept")
         for _ in range(1000):
             loop.call_later(1e6, print).cancel()
-        assert len(loop._timers) <= 102
+        timers = loop._scheduler.timers
+        assert len(timers) <= 102
         run_one_pass(loop)
         run_one_pass(loop)
-        assert (calls, loop._timers, loop._cancelled_timers) == (["kept"], [], 0)
+        assert (calls, len(timers), timers.cancelled_count) == (["kept"], 0, 0)
 
 
 def test_only_a_wait_with_a_deadline_ahead_is_idle_time(tmp_path):
     times = iter([100.0, 101.0, 102.0, 105.0, 110.0])
     with TimedSelector(lambda: next(times), str(tmp_path / "missing")) as selector:
-        assert selector.wait(0.0) == ([], 101.0)
-        assert selector.wait(102.000001) == ([], 105.0)
+        assert selector.poller.wait(0.0) == ([], 101.0)
+        assert selector.poller.wait(102.000001) == ([], 105.0)
         assert selector.measure() == (10.0, 7.0)
 
 
