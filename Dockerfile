@@ -1,5 +1,7 @@
 # The default target is one image for the broker, the operator and the command line. The target `iceberg` adds the extra
 # of that name, for the writers of Tables. Neither contains pip or a compiler.
+# Compiling the broker takes minutes. `--build-arg STRANDLINE_COMPILE=0` skips that, for an image that needs more CPU.
+ARG STRANDLINE_COMPILE=1
 FROM python:3.13 AS build
 WORKDIR /src
 # The dependencies have their own layer, so a change of the source does not download them again.
@@ -15,6 +17,7 @@ COPY broker broker
 COPY cluster cluster
 COPY tiered tiered
 COPY crds crds
+ARG STRANDLINE_COMPILE
 # With --no-index, the build fails if pyproject.toml needs a package that the lock file lacks. Run `make lock` then.
 RUN pip wheel --verbose --no-cache-dir --no-deps --wheel-dir /wheels . \
     && pip --python /opt/strandline/bin/python install --quiet --no-cache-dir --no-index /wheels/*.whl
@@ -60,6 +63,6 @@ RUN python -c 'import pyiceberg, strandline_cli.table.writer'
 # The last stage is the default target.
 FROM runtime AS brokers
 COPY --from=build /opt/strandline /opt/strandline
-# A failed compilation yields a pure wheel, which must not reach production.
+# Every binary must load. Without STRANDLINE_COMPILE, a failed compilation of the scanner only yields a pure wheel.
 RUN /opt/strandline/bin/python -B -c \
-    'from strandline_broker.wire.scanner import IS_COMPILED; assert IS_COMPILED, "the record scanner is not compiled"'
+    'import strandline_broker.run, strandline_broker.wire.scanner as s; assert s.IS_COMPILED, "the record scanner is not compiled"'

@@ -3,15 +3,28 @@
 
 PYTHON ?= python3
 VENV := .venv
-BIN := $(VENV)/bin
 # Number of brokers and replication factor for `conformance` and `foreign`.
 FACTOR ?= 1
 # Stamp files for a .venv with only the product, and for a .venv that also has the test tools.
 PRODUCT := $(VENV)/.product
-STAMP := $(VENV)/.installed
+TOOLS := $(VENV)/.installed
+# With COMPILED=1, a target runs in a second environment, which has the compiled wheel and borrows the rest from .venv.
+COMPILED_VENV := .cache/compiled
+COMPILED_STAMP := $(COMPILED_VENV)/.installed
+ifeq ($(COMPILED),1)
+BIN := $(COMPILED_VENV)/bin
+STAMP := $(COMPILED_STAMP)
+else ifeq ($(filter-out 0,$(COMPILED)),)
+BIN := $(VENV)/bin
+STAMP := $(TOOLS)
+else
+$(error COMPILED is "$(COMPILED)"; set it to 1 or 0)
+endif
 
 # Many container images set this variable. Every broker that a test starts would then recompile its source.
 unexport PYTHONDONTWRITEBYTECODE
+# .venv is an editable install, which cannot be compiled.
+unexport STRANDLINE_COMPILE
 
 .DEFAULT_GOAL := help
 
@@ -28,7 +41,7 @@ define install
 	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("Some dependencies lack wheels for this Python; if pip fails, set PYTHON=python3.14")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
-	@{ $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
+	@{ $(VENV)/bin/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
 	    Collecting\ *) printf '%s ' "$${name%%[!A-Za-z0-9._-]*}" ;; \
 	    "Installing collected") printf '\nunpacking all of them\n' ;; \
@@ -38,18 +51,30 @@ define install
 endef
 
 # The installation compiles the record scanner if it can, so it is repeated when the scanner changes.
-SCANNER := $(wildcard broker/strandline_broker/wire/scanner_*.p*)
+SCANNER := $(wildcard broker/strandline_broker/wire/scanner_source.p*) broker/strandline_broker/compiled/build.py
 
 $(PRODUCT): pyproject.toml $(SCANNER)
 	$(call install)
 
-$(STAMP): pyproject.toml $(SCANNER)
+$(TOOLS): pyproject.toml $(SCANNER)
 	$(call install,[dev])
+
+PACKAGED := $(shell find library cli operator broker cluster tiered crds -type f ! -name '*.pyc' ! -name '*.so' ! -path '* *')
+SITE_PACKAGES = -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
+$(COMPILED_STAMP): $(TOOLS) hatch_build.py $(PACKAGED)
+	@echo 'compiling Strandline into $(COMPILED_VENV); this takes several minutes'
+	@$(VENV)/bin/python -m venv --clear --without-pip $(COMPILED_VENV)
+	@STRANDLINE_COMPILE=1 $(VENV)/bin/pip --python $(COMPILED_VENV)/bin/python install --quiet --disable-pip-version-check --no-deps .
+	@$(VENV)/bin/python $(SITE_PACKAGES) > "$$($(COMPILED_VENV)/bin/python $(SITE_PACKAGES))/dependencies.pth"
+	@touch $@
+
+# What a target needs that only runs the product.
+RUNNABLE := $(if $(filter 1,$(COMPILED))$(wildcard $(TOOLS)),$(STAMP),$(PRODUCT))
 
 ##@ Every day
 
 .PHONY: run
-run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on localhost:9092-9094 with the topics of examples/; PORT=19092 OPTIONS="--flush Replicated"
+run: $(RUNNABLE) ## start three brokers on localhost:9092-9094 with the topics of examples/; PORT=19092 OPTIONS="--flush Replicated"
 	@$(BIN)/strandline dev --manifests examples $(if $(PORT),--port $(PORT)) $(OPTIONS)
 
 CORES = $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
@@ -81,16 +106,16 @@ test: $(STAMP) ## unit tests, replays, scenarios of each feature and a smoke tes
 
 .PHONY: lint
 lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/lint
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports --no-cache
+	$(VENV)/bin/ruff check .
+	$(VENV)/bin/ruff format --check .
+	$(VENV)/bin/mypy
+	$(VENV)/bin/lint-imports --no-cache
 	$(BIN)/python -m tests.lint
 
 .PHONY: format
 format: $(STAMP) ## format the code and apply ruff's fixes
-	$(BIN)/ruff check --fix .
-	$(BIN)/ruff format .
+	$(VENV)/bin/ruff check --fix .
+	$(VENV)/bin/ruff format .
 
 .PHONY: docs
 docs: $(STAMP) ## regenerate the generated documentation pages
@@ -117,11 +142,14 @@ clean: ## remove the files that `run` and the tools created
 setup: $(STAMP) ## create .venv with everything that run, test and lint need
 
 .PHONY: scanner
-scanner: $(STAMP) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]
-	$(BIN)/python -m strandline_broker.wire.scanner_build
+scanner: $(TOOLS) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]
+	$(VENV)/bin/python -m strandline_broker.compiled.build
+
+.PHONY: compiled
+compiled: $(COMPILED_STAMP) ## build the image's form of the broker, which other targets use with COMPILED=1 [a C compiler, Python's headers]
 
 .PHONY: kind kind-check kind-down
-kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag NODE_IMAGE=name:tag [docker, kind, kubectl, helm]
+kind: kind-check $(RUNNABLE) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag NODE_IMAGE=name:tag [docker, kind, kubectl, helm]
 	@$(BIN)/python -m e2e.kind up $(if $(PORT),--port $(PORT))
 
 # Reports a missing program or a busy port before .venv is created.
@@ -173,7 +201,7 @@ test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, m
 
 .PHONY: test-portable
 test-portable: $(STAMP) ## the types as on macOS, then `run`, `test` and `test-cluster` without the calls that only Linux has [ps]
-	$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
+	$(VENV)/bin/mypy --platform darwin --cache-dir .cache/mypy-darwin
 	PYTHONPATH='$(CURDIR)/tests/portable' $(BIN)/python -m pytest tests/portable
 	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test test-cluster
 
@@ -183,7 +211,7 @@ test-package: $(STAMP) ## build a wheel, and run its commands with the newest an
 
 .PHONY: test-browser
 test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
-	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
+	@$(VENV)/bin/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
 	$(BIN)/python -m pytest tests/browser -m browser
 
 ##@ Tests with other programs
@@ -234,7 +262,7 @@ model: $(STAMP) ## model-check every schedule of small clusters, with all rules 
 
 .PHONY: fuzz
 fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs atheris]
-	$(BIN)/pip install --quiet --disable-pip-version-check atheris
+	$(VENV)/bin/pip install --quiet --disable-pip-version-check atheris
 	$(BIN)/python -m tests.fuzz.run --seconds 60
 
 ##@ Failures and load on real processes
@@ -319,14 +347,14 @@ upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a ro
 ##@ Benchmarks
 
 .PHONY: bench bench-kafka bench-partitions
-bench: $(STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
-	$(BIN)/python -m benchmarks.run
+bench: $(COMPILED_STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
+	$(COMPILED_VENV)/bin/python -m benchmarks.run
 	$(BIN)/python -m docs.generate
 
-bench-kafka: $(STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
-	$(BIN)/python -m benchmarks.run --suite kafka
+bench-kafka: $(COMPILED_STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
+	$(COMPILED_VENV)/bin/python -m benchmarks.run --suite kafka
 	$(BIN)/python -m docs.generate
 
-bench-partitions: $(STAMP) ## the cost of 10,000 partitions
-	$(BIN)/python -m benchmarks.run --suite partitions
+bench-partitions: $(COMPILED_STAMP) ## the cost of 10,000 partitions
+	$(COMPILED_VENV)/bin/python -m benchmarks.run --suite partitions
 	$(BIN)/python -m docs.generate

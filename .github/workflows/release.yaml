@@ -42,7 +42,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 30
+    timeout-minutes: 60
     permissions:
       contents: read
     steps:
@@ -58,7 +58,7 @@ jobs:
   publish:
     needs: [ci, nightly, versions, compiled-wheels]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 180 # the image for arm64 is compiled under emulation
     permissions:
       contents: write # the GitHub release
       packages: write # the image and the chart

@@ -22,6 +22,7 @@ import ctypes
 import gc
 import importlib
 import logging
+import platform
 import resource
 import signal
 import sys
@@ -30,6 +31,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker import audit
+from strandline_broker.compiled.form import FORM
 from strandline_broker.config.listeners import WILDCARD_HOSTS
 from strandline_broker.errors import IdentityError
 from strandline_broker.membership.lease_keeper import LeaseThread
@@ -68,6 +70,12 @@ _RETAINED_BYTES = 64 << 20
 def run(config: BrokerConfig) -> int:
     """Run one broker until SIGTERM or SIGINT. Return the exit code: 0 after a clean stop, 1 after a reported failure."""
     _configure_logging(config.log_level)
+    logger.info(
+        "broker %d is starting in the %s form, on Python %s",
+        config.broker_id,
+        FORM,
+        platform.python_version(),
+    )
     warn_of_open_listeners(config)
     warn_of_literal_data_dir(config.data_dir)
     configure_malloc()

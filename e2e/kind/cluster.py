@@ -99,9 +99,9 @@ class KindCluster:
             else:
                 return
 
-    def build_image(self, repository: str, context: str) -> None:
+    def build_image(self, repository: str, context: str, *options: str) -> None:
         announce(f"Building the image {repository}")
-        run("docker", "build", "--tag", self._built_name(repository), context, show=True)
+        run("docker", "build", "--tag", self._built_name(repository), *options, context, show=True)
 
     def load_built_image(self, repository: str) -> str:
         """Load an image of `build_image` into the nodes, and return its name there.

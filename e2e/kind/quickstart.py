@@ -23,7 +23,7 @@ _SEGMENT_MS = 10_000
 
 def start(cluster: KindCluster, ports: HostPorts) -> None:
     """Raises SetupError."""
-    cluster.build_image("strandline", ".")
+    cluster.build_image("strandline", ".", "--build-arg=STRANDLINE_COMPILE=0")  # saves minutes
     cluster.start(ports)
     example = workloads.render_example(cluster)
     workloads.start_s3_server(cluster, example)

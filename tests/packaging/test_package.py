@@ -19,8 +19,8 @@ from tests.harness.schema_registry import FakeRegistry
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes import api
 
+from strandline_broker.compiled.build import binary_path, scanner_module
 from strandline_broker.wire.scanner import IS_COMPILED
-from strandline_broker.wire.scanner_build import module_name
 from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import CLUSTER, new_object
@@ -152,8 +152,26 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
 @pytest.mark.skipif(not IS_COMPILED, reason="the record scanner is not compiled here; run `make scanner`")
 def test_the_wheel_has_the_compiled_scanner(wheel: Path) -> None:
     (binary,) = (name for name in zipfile.ZipFile(wheel).namelist() if name.endswith(".so"))
-    assert binary.startswith(f"strandline_broker/wire/{module_name()}.")
+    assert binary == binary_path(scanner_module())
     assert "none-any" not in wheel.name
+
+
+@pytest.mark.parametrize(
+    ("value", "options", "message"),
+    [
+        ("1", [], "Compiling needs a C compiler"),
+        ("True", ["--editable"], "an editable install cannot be compiled"),
+        ("always", [], "set it to 1 or 0"),
+    ],
+)
+def test_a_build_that_cannot_compile_as_requested_fails(value, options, message, tmp_path) -> None:
+    command = [*PIP, "install", "--no-deps", "--target", tmp_path, *options, REPOSITORY]
+    environment = os.environ | {"STRANDLINE_COMPILE": value, "CC": "false"}
+    done = subprocess.run(
+        command, env=environment, capture_output=True, text=True, timeout=BUILD_S, check=False
+    )
+    assert done.returncode != 0
+    assert message in done.stderr
 
 
 @pytest.fixture(scope="module", params=["newest", "lowest"])

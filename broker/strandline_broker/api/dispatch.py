@@ -28,7 +28,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from strandline_broker.api.audited_changes import CommitSeries, is_audited, record_changes
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
@@ -37,7 +37,7 @@ from strandline_broker.api.held_requests import REQUESTED_PARTITIONS
 from strandline_broker.api.served_apis import SERVED_APIS, HandlerKind
 from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
-from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.connection import HOLD, Pending, RequestHandler
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.wire import append_mirrored, cold
 from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
@@ -66,17 +66,17 @@ _ShareHandler: TypeAlias = (
     "Callable[[ShareDelivery, Connection, RequestHeader, memoryview], Response | Pending]"
 )
 
-MAX_WAITING_BYTES = 16 << 20
+MAX_WAITING_BYTES: Final = 16 << 20
 """Most bytes of requests whose handlers are waiting, by wire size. Decoded requests are several times larger."""
-_SMALL_REQUEST_BYTES = 4 << 10
+_SMALL_REQUEST_BYTES: Final = 4 << 10
 """A request of at most this size may wait even if `MAX_WAITING_BYTES` is reached."""
 # The API keys as plain integers, which is how a request header holds them.
-_PRODUCE = int(ApiKey.PRODUCE)
-_FETCH = int(ApiKey.FETCH)
-_SHARE = (int(ApiKey.SHARE_FETCH), int(ApiKey.SHARE_ACKNOWLEDGE))
-_API_VERSIONS = int(ApiKey.API_VERSIONS)
-_APPEND_MIRRORED = (append_mirrored.APPEND_MIRRORED_KEY, append_mirrored.VERSION)
-_COLD_TIMEOUT_S = 5.0
+_PRODUCE: Final = int(ApiKey.PRODUCE)
+_FETCH: Final = int(ApiKey.FETCH)
+_SHARE: Final = (int(ApiKey.SHARE_FETCH), int(ApiKey.SHARE_ACKNOWLEDGE))
+_API_VERSIONS: Final = int(ApiKey.API_VERSIONS)
+_APPEND_MIRRORED: Final = (append_mirrored.APPEND_MIRRORED_KEY, append_mirrored.VERSION)
+_COLD_TIMEOUT_S: Final = 5.0
 """Time that a request without a timeout field waits for this broker to become the leader."""
 
 _imported_cold_handlers: dict[ApiKey, ColdHandler] = {}
@@ -132,7 +132,7 @@ def frame_handlers(broker: BrokerApi, errors: ErrorCounts) -> dict[ApiKey, Frame
     }
 
 
-class Dispatcher:
+class Dispatcher(RequestHandler):
     """Routes the requests of one broker."""
 
     def __init__(
@@ -151,7 +151,7 @@ class Dispatcher:
         such consumers never loads that code. `max_waiting` limits the cold handlers that wait in tasks at the same time.
         """
         self._broker = broker
-        self._accepts = broker.registry.accepts
+        self._registry = broker.registry
         self._produce = produce
         self._fetch = fetch
         self._held = held
@@ -172,25 +172,19 @@ class Dispatcher:
         self._waiting_bytes = 0
         # Connections whose next request is held until one of those tasks finishes, oldest first.
         self._held_connections: dict[Connection, None] = {}
-        self.end_of_burst = produce.end_of_burst
-        """The connection calls this after a *burst*, the requests from one read of its socket.
-
-        Produce uses the call to write the batches of the whole burst together. While a request quota exists,
-        `_handle_timed` swaps in `_end_timed_burst`, which swaps the original back. Without a quota, timing thus costs
-        nothing.
-        """
         self._quotas = broker.quotas
-        # If a quota on request time exists, `handle` calls `_handle_timed`, which calls `handle` again between two
-        # readings of the clock. This flag is True during that inner call, and ends the recursion.
-        self._is_timing = False
         # The connection being timed, and its handling time in this burst.
         self._timed_connection: Connection | None = None
         self._timed_s = 0.0
 
     def handle(self, connection: Connection, frame: memoryview, /) -> Response | Pending | None:
         """Handle one request frame. Raises ValueError for a malformed request, which closes the connection."""
-        if self._quotas.on_request and not self._is_timing:
-            return self._handle_timed(connection, frame)
+        if self._quotas.on_request:
+            return self._route_timed(connection, frame)
+        self._timed_connection = None
+        return self._route(connection, frame)
+
+    def _route(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
         # On a SASL listener, the connection's gate takes over the frames that must not reach a handler unauthenticated.
         gate: SaslGate | None = connection.context
         if gate is not None and gate.intercepts(frame):
@@ -198,7 +192,7 @@ class Dispatcher:
         header = decode_request_header(frame)
         api_key = header.api_key
         # ApiVersions responds to every version, so that a newer client can learn which versions to use.
-        if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
+        if not self._registry.accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
             return self._handle_unadvertised(connection, header, frame)
         if connection.client_id is None:
             # Quotas depend on the client id, which is known only from the first request. A client that was throttled may
@@ -250,8 +244,8 @@ class Dispatcher:
             }
         return self._share_handlers[header.api_key](self._share, connection, header, frame)
 
-    def _handle_timed(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
-        """Handle a request, and add its duration to the time that `_end_timed_burst` charges to the connection's quota.
+    def _route_timed(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
+        """Handle a request, and add its duration to the time that `end_of_burst` charges to the connection's quota.
 
         If a burst's only request is held, `end_of_burst` is never called, and that connection stays in
         `_timed_connection`. The sum therefore starts again whenever the connection differs, so that no client is charged
@@ -260,24 +254,22 @@ class Dispatcher:
         if self._timed_connection is not connection:
             self._timed_connection, self._timed_s = connection, 0.0
         now = self._broker.clock.monotonic
-        began, self._is_timing = now(), True
+        began = now()
         try:
-            return self.handle(connection, frame)
+            return self._route(connection, frame)
         finally:
-            self._is_timing = False
             self._timed_s += now() - began
-            self.end_of_burst = self._end_timed_burst
 
-    def _end_timed_burst(self) -> None:
-        """End a timed burst, and charge its time to the connection's request quota."""
+    def end_of_burst(self) -> None:
+        """Write the batches of a *burst*, the requests from one read of a socket, and charge any request quota."""
         connection, self._timed_connection = self._timed_connection, None
-        self.end_of_burst = self._produce.end_of_burst
-        began = self._broker.clock.monotonic()
-        self.end_of_burst()
-        if connection is not None:
-            self._quotas.record_request_time(
-                connection, self._timed_s + self._broker.clock.monotonic() - began
-            )
+        if connection is None:
+            self._produce.end_of_burst()
+            return
+        now = self._broker.clock.monotonic
+        began = now()
+        self._produce.end_of_burst()
+        self._quotas.record_request_time(connection, self._timed_s + now() - began)
 
     def _describe_unsupported(self, api_key: int, version: int) -> str:
         served = self._broker.registry.range_of(api_key)

@@ -23,7 +23,7 @@ fields from the very rows that it encodes. No other module writes those fields.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.topics import MAX_NAME_LENGTH
@@ -52,16 +52,16 @@ if TYPE_CHECKING:
     from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierUpdate
     from strandline_cluster.view import ClusterView
 
-NO_RECORDS = b""
+NO_RECORDS: Final = b""
 """The records of a row that has none. Rows are tested for this very object, with `is`."""
-NO_REPLICA = -1
+NO_REPLICA: Final = -1
 """The preferred read replica of a row that does not redirect the consumer."""
 
 # The positions of a row's optional fields. The last two are Strandline's own, and only followers receive them.
-_ROW_DIVERGING = 8  # where the client's log diverges from the leader's
-_ROW_LEADER = 9  # the id and epoch of the current leader, in an error row
-_ROW_TIER = 11  # the progress of tiered storage (`TierUpdate`)
-_ROW_COMPACTION = 12  # the progress of compaction (`CompactionOffsets`)
+_ROW_DIVERGING: Final = 8  # where the client's log diverges from the leader's
+_ROW_LEADER: Final = 9  # the id and epoch of the current leader, in an error row
+_ROW_TIER: Final = 11  # the progress of tiered storage (`TierUpdate`)
+_ROW_COMPACTION: Final = 12  # the progress of compaction (`CompactionOffsets`)
 
 Row = tuple[object, ...]
 """One partition of a response, in the layout of `wire.fetch.encode_fetch_response`.
@@ -74,12 +74,12 @@ Every fetch builds rows, so they are plain tuples, and the common fields are rea
 Optional tagged fields follow, at the `_ROW_*` positions.
 """
 
-FINAL_EPOCH = -1
-INITIAL_EPOCH = 0
-MAX_TARGETS = 200_000
+FINAL_EPOCH: Final = -1
+INITIAL_EPOCH: Final = 0
+MAX_TARGETS: Final = 200_000
 """Most partitions in all sessions combined."""
-_MAX_EPOCH = 2**31 - 1
-_MAX_SESSION_ID = 2**31 - 1
+_MAX_EPOCH: Final = 2**31 - 1
+_MAX_SESSION_ID: Final = 2**31 - 1
 TopicKey = str | bytes
 """A topic's name or id, as the request's version gives it."""
 _PartitionEntry = tuple[int, int, int, int, int, int]

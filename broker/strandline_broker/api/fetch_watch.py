@@ -26,10 +26,12 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from strandline_broker.replica.partition import FetchWaiter
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from strandline_broker.replica.partition import FetchWaiter, Partition
+    from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.fetch import FetchRequest
     from strandline_broker.wire.produce import TopicKey
 
@@ -41,8 +43,8 @@ READ_COMMITTED: Final = 1
 """The isolation level that reads up to the last stable offset."""
 
 
-class _Subscription(Generic[Target]):
-    """Passes the notifications of one partition to a watch. Implements `FetchWaiter`."""
+class _Subscription(FetchWaiter, Generic[Target]):
+    """Passes the notifications of one partition to a watch."""
 
     __slots__ = ("_target", "_watch", "partition")
 

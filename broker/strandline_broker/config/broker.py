@@ -42,8 +42,8 @@ LONG_MAX = (1 << 63) - 1
 _METADATA_KEY = "key"
 
 ENVIRONMENT_PREFIX = "STRANDLINE_"
-# Options of other `strandline` commands, which share their environment with brokers.
-_CLIENT_OPTIONS = ("SERVER", "PROPERTIES", "DEV_HOST")
+# Options of other `strandline` commands and of the build, which share their environment with brokers.
+_CLIENT_OPTIONS = ("SERVER", "PROPERTIES", "DEV_HOST", "COMPILE")
 # Kubernetes sets such variables in every container for a Service whose name begins with `strandline`.
 _SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TCP|UDP|SCTP)(_.*)?")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")

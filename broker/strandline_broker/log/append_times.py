@@ -41,9 +41,9 @@ logger = logging.getLogger(__name__)
 MAX_MARKS: Final = 16
 _VERSION: Final = 1
 # The file consists of a CRC-32 of the rest, a header with the version and `uploaded_end`, and then the marks.
-_CHECKSUM = struct.Struct(">I")
-_HEADER = struct.Struct(">hq")
-_MARK = struct.Struct(">qq?")
+_CHECKSUM: Final = struct.Struct(">I")
+_HEADER: Final = struct.Struct(">hq")
+_MARK: Final = struct.Struct(">qq?")
 
 
 class Mark(NamedTuple):

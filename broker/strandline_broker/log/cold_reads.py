@@ -28,6 +28,8 @@ from functools import partial
 from threading import get_ident
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from mypy_extensions import mypyc_attr
+
 from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 if TYPE_CHECKING:
@@ -60,7 +62,7 @@ _DIRECTORY_ENTRY: Final = range(-1, 0)
 """A range with the single block number -1, which stands for a file's directory entry and inode instead of its bytes."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class Load:
     """Blocks of a file that threads are bringing into the page cache."""
 
@@ -76,6 +78,7 @@ class Load:
     """The functions to call when the load has finished or failed. Each waiter has its own key, so it can remove itself."""
 
 
+@mypyc_attr(native_class=False)
 class ColdRead(Exception):  # noqa: N818 # a request to retry, not an error
     """A read would wait for the disk. The caller repeats it after `load`."""
 

@@ -25,7 +25,7 @@ import errno
 import logging
 import struct
 from contextlib import closing
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 from strandline_broker.log.index_file import IndexFile
 from strandline_broker.seams.disk import DiskError
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from strandline_broker.log.files import FileCache
 
 logger = logging.getLogger(__name__)
-NO_TIMESTAMP = -1
-MAX_OFFSET = (1 << 63) - 1
+NO_TIMESTAMP: Final = -1
+MAX_OFFSET: Final = (1 << 63) - 1
 """The largest 64-bit offset, which stands for "no upper bound"."""
-_SPILL_AT_ENTRIES = 1024
+_SPILL_AT_ENTRIES: Final = 1024
 """When the buffer has this many entries, its older half is written to the file."""
-_BLOCK_ENTRIES = 512
+_BLOCK_ENTRIES: Final = 512
 """A lookup reads about this many entries of the file at once."""
 IndexEntry = tuple[int, int]
 """The two columns of the table above. It is a plain tuple, because appends create entries."""
@@ -217,7 +217,7 @@ class OffsetIndex(SparseIndex):
 
     __slots__ = ()
 
-    entry_format = struct.Struct(">II")
+    entry_format: ClassVar[struct.Struct] = struct.Struct(">II")
 
     @property
     def is_full(self) -> bool:
@@ -275,7 +275,7 @@ class TimeIndex(SparseIndex):
 
     __slots__ = ()
 
-    entry_format = struct.Struct(">qI")
+    entry_format: ClassVar[struct.Struct] = struct.Struct(">qI")
 
     @property
     def is_full(self) -> bool:

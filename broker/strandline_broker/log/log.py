@@ -46,6 +46,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
 
 from crc32c import crc32c
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.abort_counts import AbortCounts
@@ -107,14 +108,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 _Result = TypeVar("_Result")
-_SMALL_CACHE_FILES = 16
+_SMALL_CACHE_FILES: Final = 16
 """The size of the private file cache of a log that is opened without a shared one."""
 _MAX_STEPS_TO_ROLL: Final = 512
 """A log with more unfinished steps does not roll, which limits its queue while the disk stalls."""
 # Values for `Staged.duplicate`, named so that the append path can pass them by position.
 _NEW, _DUPLICATE = False, True
 # Overwrites the first three fields of a batch: base offset, length and leader epoch. The checksum covers none of them.
-_pack_offsets = struct.Struct(">qii").pack_into
+_pack_offsets: Final = struct.Struct(">qii").pack_into
 
 
 class Staged:
@@ -148,6 +149,7 @@ class RecoveryPointKeeper(Protocol):
         ...
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class DamageWatcher:
     """Receives a log's reports of damaged files.
 

@@ -28,7 +28,9 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cold_reads import ColdRead
@@ -55,33 +57,33 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Buffer, Disk, File, ReadableFile
 
 logger = logging.getLogger(__name__)
-MAX_RELATIVE_OFFSET = (1 << 31) - 1
+MAX_RELATIVE_OFFSET: Final = (1 << 31) - 1
 """The largest distance of an offset from the base offset. The indexes store that distance in 32 bits."""
-MAX_POSITION = (1 << 31) - 1
+MAX_POSITION: Final = (1 << 31) - 1
 """The largest file position that the offset index can store."""
-_unpack_timestamp = struct.Struct(">q").unpack_from
-_NEVER = -2
+_unpack_timestamp: Final = struct.Struct(">q").unpack_from
+_NEVER: Final = -2
 """The append tick of a segment without appends. It is never the current tick or the one before."""
-_MAX_MARKS = 256
+_MAX_MARKS: Final = 256
 """The size limit of `Segment.marks`."""
-_MAX_HINTS = 128
+_MAX_HINTS: Final = 128
 """The size limit of `Segment.hints`. The oldest entry is dropped first."""
-MAX_SHARED_READ_BYTES = 4096
+MAX_SHARED_READ_BYTES: Final = 4096
 """The largest read that `Segment.share_read` may keep."""
-MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
+MIN_BACKFILL_SEGMENT_BYTES: Final = 1 << 20
 """Minimum size at which a segment of backfilled records is rolled because of their timestamps."""
-_ALLOCATE_FROM_BYTES = 1 << 20
+_ALLOCATE_FROM_BYTES: Final = 1 << 20
 """A segment preallocates disk blocks once it reaches this size."""
-_MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
-_MAX_UNTRIMMED_BYTES = 1 << 20
+_MAX_ALLOCATE_AHEAD_BYTES: Final = 16 << 20
+_MAX_UNTRIMMED_BYTES: Final = 1 << 20
 """The most preallocated but unused bytes that `Segment.release` leaves allocated."""
-_STAGGER_FROM_BYTES = 1 << 20
+_STAGGER_FROM_BYTES: Final = 1 << 20
 """With a smaller `segment.bytes`, the first segment does not roll early (see `Segment._size_limit`)."""
-_GOLDEN_RATIO = (1 + 5**0.5) / 2
-_INDEX_CHECK_ENTRIES = 1024
+_GOLDEN_RATIO: Final = (1 + 5**0.5) / 2
+_INDEX_CHECK_ENTRIES: Final = 1024
 """Appends check whether an index is nearly full after this many new entries."""
 # More entries than can be added to an index between two checks of its size.
-_INDEX_MARGIN = 4096
+_INDEX_MARGIN: Final = 4096
 Batch = tuple["Buffer", int, int, int, int]
 """A batch to append: (bytes, base offset, last offset, largest timestamp, size)."""
 
@@ -106,7 +108,7 @@ class HiddenTime:
 
     __slots__ = ("is_queued", "known_bytes", "newest_ms")
 
-    _lock = threading.Lock()
+    _lock: ClassVar[threading.Lock] = threading.Lock()
 
     def __init__(self) -> None:
         self.known_bytes = 0
@@ -1030,5 +1032,6 @@ class Segment:
             self._files.forget(path)
 
 
+@mypyc_attr(native_class=False)
 class TornAppend(OSError):  # noqa: N818 # named for the condition
     """An append failed and could not be rolled back. The log must be recovered before it is used again."""

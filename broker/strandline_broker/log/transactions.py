@@ -33,7 +33,9 @@ import errno
 import struct
 from bisect import bisect_left
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.index_file import IndexFile
@@ -59,8 +61,8 @@ class AbortedTransaction(NamedTuple):
     last_stable_offset: int
 
 
-_ENTRY = struct.Struct(">hqqqq")
-_BLOCK_ENTRIES = 512
+_ENTRY: Final = struct.Struct(">hqqqq")
+_BLOCK_ENTRIES: Final = 512
 """The number of entries that a search reads at once, and that are buffered before a write."""
 
 
@@ -84,6 +86,7 @@ def decode_aborted(data: Buffer) -> list[AbortedTransaction]:
     return entries
 
 
+@mypyc_attr(native_class=False)
 class DamagedIndex(DiskError):  # noqa: N818 # named for the condition
     """The file of a transaction index is missing, too short or invalid. A verification of its segment rebuilds it."""
 
@@ -97,7 +100,7 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
 
     __slots__ = ("_has_changed",)
 
-    entry_format = _ENTRY
+    entry_format: ClassVar[struct.Struct] = _ENTRY
 
     def __init__(self, files: FileCache, changes: FileChanges, path: str) -> None:
         super().__init__(files, changes, path)

@@ -36,6 +36,7 @@ from prometheus_client.registry import Collector
 
 from strandline_broker import limits
 from strandline_broker.api.handlers.produce import invalid_batches
+from strandline_broker.compiled.form import FORM
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.problem_report import count_errors, count_problems
 from strandline_broker.monitoring.reports import TopicTier
@@ -353,6 +354,13 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         "Produced batches that were rejected for their content. The broker's log names the topic and the client.",
         lambda _: invalid_batches,
         "error",
+    ),
+    _Row(
+        "strandline_build_info",
+        _GAUGE,
+        "Always 1. `form` is `compiled`, as in the image, or `uncompiled`, which needs more CPU for each request.",
+        lambda _: {FORM: 1},
+        "form",
     ),
     _Row(
         "strandline_record_scanner_compiled",

@@ -43,6 +43,7 @@ import errno
 import mmap
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final, cast
 
 from strandline_broker.seams.disk import Buffer, FileSlice
 from strandline_broker.seams.network import Stream
@@ -53,31 +54,31 @@ Part = bytes | memoryview | FileSlice
 # a slice of a request frame.
 Response = bytes | Sequence[Part]
 # Frames up to this size are assembled in the shared receive buffer. Larger frames get their own buffer.
-SMALL_FRAME_BYTES = 64 * 1024
+SMALL_FRAME_BYTES: Final = 64 * 1024
 # sendmsg(2) accepts at most 1,024 parts (IOV_MAX).
-_MAX_PARTS = 1000
+_MAX_PARTS: Final = 1000
 # Up to this size, reading a file range and sending it with its neighbours is cheaper than a separate sendfile.
-COPIED_SLICE_BYTES = 32 * 1024
+COPIED_SLICE_BYTES: Final = 32 * 1024
 # No further part is added to a send call that has this many bytes. That limits how much is read from files at a time.
-_MAX_GATHERED_BYTES = 1024 * 1024
+_MAX_GATHERED_BYTES: Final = 1024 * 1024
 
 # Pool buffers come in a few fixed sizes (size classes), so that a released buffer fits later frames. See `capacity_for`.
-_SMALLEST_CLASS = 256 * 1024
-_LARGEST_CLASS = 16 * 1024 * 1024
-_PAGE = mmap.PAGESIZE
+_SMALLEST_CLASS: Final = 256 * 1024
+_LARGEST_CLASS: Final = 16 * 1024 * 1024
+_PAGE: Final = mmap.PAGESIZE
 
-_FIRST_RECV_BYTES = 16 * 1024
+_FIRST_RECV_BYTES: Final = 16 * 1024
 """The size of the first recv when a large frame is expected. The bytes that arrive with the length prefix must be copied
 into the frame's own buffer, so they should be few."""
-_SHORT_RECV_BYTES = 1024
+_SHORT_RECV_BYTES: Final = 1024
 """The size of a recv while a pool is `short`. A small request still arrives whole, and a large one leaves little to
 keep."""
-_EXPECT_LARGE_ABOVE_BYTES = 256 * 1024
+_EXPECT_LARGE_ABOVE_BYTES: Final = 256 * 1024
 """After a frame above this size, the next recv is limited to `_FIRST_RECV_BYTES`. Smaller frames are worth copying,
 because frames that arrive in one recv are handled together and reach the followers in one response."""
-_TYPICAL_REQUEST_BYTES = 1024 * 1024 + 64 * 1024
+_TYPICAL_REQUEST_BYTES: Final = 1024 * 1024 + 64 * 1024
 """The largest size class that uses the reserved memory and the queue for typical produce requests."""
-_EMPTY = memoryview(b"")
+_EMPTY: Final = memoryview(b"")
 
 
 def capacity_for(size: int) -> int:
@@ -548,7 +549,7 @@ class SendQueue:
             self.size += len(response)
             return
         for part in response:
-            if type(part) is FileSlice:
+            if isinstance(part, FileSlice):
                 length = part.length
                 self.in_files += length
             else:
@@ -568,7 +569,7 @@ class SendQueue:
         # `send` checks its quantum only between system calls, so it can exceed it by one call's gathered bytes.
         ranges = []
         for part in self.parts:
-            if type(part) is FileSlice:
+            if isinstance(part, FileSlice):
                 ranges.append(part)
             quantum -= len(part)
             if quantum <= -_MAX_GATHERED_BYTES:
@@ -585,7 +586,7 @@ class SendQueue:
         try:
             # The usual case: all parts are in memory, and one system call sends them.
             if not self.in_files and 0 < len(parts) <= _MAX_PARTS:
-                sent = stream.send(parts)  # type: ignore[arg-type]  # no file ranges among them
+                sent = stream.send(cast("list[Buffer]", parts))  # `in_files` shows that none is a file range
                 if sent == self.size:
                     parts.clear()
                     self.size = 0
@@ -605,7 +606,7 @@ class SendQueue:
         """
         parts = self.parts
         head = parts[0]
-        if type(head) is FileSlice and head.length > COPIED_SLICE_BYTES:
+        if isinstance(head, FileSlice) and head.length > COPIED_SLICE_BYTES:
             size = head.length
             sent = _send_file(stream, head)
             if sent == size:
@@ -638,12 +639,12 @@ class SendQueue:
         buffers: list[Buffer] = []
         gathered = 0
         for index, part in enumerate(parts):
-            if type(part) is FileSlice:
+            if isinstance(part, FileSlice):
                 if part.length > COPIED_SLICE_BYTES:
                     return buffers, True
                 self.in_files -= part.length
                 part = parts[index] = _read_slice(part)
-            buffers.append(part)  # type: ignore[arg-type]  # file ranges were replaced above
+            buffers.append(part)
             gathered += len(part)
             if len(buffers) >= _MAX_PARTS or gathered >= _MAX_GATHERED_BYTES:
                 return buffers, index + 1 < len(parts)
@@ -660,16 +661,16 @@ class SendQueue:
                 break
             sent -= length
             sent_parts += 1
-            if type(part) is FileSlice:
+            if isinstance(part, FileSlice):
                 self.in_files -= length
         del parts[:sent_parts]
         if sent:  # the next part was sent partly
             head = parts[0]
-            if type(head) is FileSlice:
+            if isinstance(head, FileSlice):
                 self.in_files -= sent
                 parts[0] = FileSlice(head.file, head.offset + sent, head.length - sent)
             else:
-                parts[0] = memoryview(head)[sent:]  # type: ignore[arg-type]
+                parts[0] = memoryview(head)[sent:]
 
 
 def _send_file(stream: Stream, part: FileSlice) -> int:

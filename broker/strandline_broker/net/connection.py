@@ -66,6 +66,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
+from mypy_extensions import mypyc_attr
+
 from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.errors import quoted
 from strandline_broker.limits import RateLimitedLog
@@ -89,34 +91,34 @@ from strandline_broker.seams.disk import FileSlice
 from strandline_broker.seams.network import Address, Stream
 
 # The first byte that a TLS client sends, and the first four bytes of HTTP requests ("PRI " begins HTTP/2).
-_TLS_HANDSHAKE = 0x16
-_HTTP_METHODS = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ")
+_TLS_HANDSHAKE: Final = 0x16
+_HTTP_METHODS: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ")
 
 # The bits of `Connection._blocked`.
-MUTED = 1
-IN_FLIGHT = 2
-BACKLOG = 4
-MEMORY = 8
-YIELDED = 16
-DRAINING = 32
-CLOSING = 64
-THROTTLED = 128
-HELD = 256
+MUTED: Final = 1
+IN_FLIGHT: Final = 2
+BACKLOG: Final = 4
+MEMORY: Final = 8
+YIELDED: Final = 16
+DRAINING: Final = 32
+CLOSING: Final = 64
+THROTTLED: Final = 128
+HELD: Final = 256
 # How long to wait for the client to close the connection after the last response was sent.
-_LINGER_S = 0.5
+_LINGER_S: Final = 0.5
 # If sending has been blocked for this long, the kernel may have dropped the response's records from the page cache.
 # Sending them would then block the event loop on the disk. See `Connection._pause_if_evicted`.
-_RELOAD_AFTER_S = 1.0
+_RELOAD_AFTER_S: Final = 1.0
 # For these reasons, the broker waits for the client to close the connection. See `Connection._linger`.
-_LINGERING_REASONS = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
+_LINGERING_REASONS: Final = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
 # The broker gave up waiting for a login. A connection that never sends anything also ends for one of these reasons.
-_UNFINISHED_LOGIN_REASONS = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
+_UNFINISHED_LOGIN_REASONS: Final = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
 
-_unpack_length = struct.Struct(">i").unpack_from
-_ids = itertools.count(1)
+_unpack_length: Final = struct.Struct(">i").unpack_from
+_ids: Final = itertools.count(1)
 
 # The level at which a closed connection is logged. Any other reason is a warning.
-_LOG_LEVELS = {
+_LOG_LEVELS: Final = {
     CloseReason.PEER_CLOSED: logging.DEBUG,
     CloseReason.BROKEN: logging.DEBUG,
     CloseReason.SHUTDOWN: logging.DEBUG,
@@ -155,6 +157,7 @@ class RequestHandler(Protocol):
         ...
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Pending:
     """A response that is completed later. Later responses wait for it, because Kafka responds in request order.
 
@@ -237,7 +240,7 @@ HOLD: Final = Pending()
 """Returned by `RequestHandler.handle` to receive the same frame again later."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Listener:
     """The listener that accepted a connection. An `internal` listener serves other brokers instead of clients."""
 
@@ -246,6 +249,7 @@ class Listener:
     tls: bool = False
 
 
+@mypyc_attr(weakrefs=True)
 class Connection:
     """One connection from a client or from another broker. The module's docstring describes how it works.
 
@@ -540,7 +544,7 @@ class Connection:
         arrived = hub.now()
         hub.in_burst = self._bursting = True
         try:
-            response = hub.handle(self, frame)
+            response = hub.handler.handle(self, frame)
             if response is HOLD:
                 self._blocked |= HELD
                 self._inbox.adopt_shared(received)
@@ -549,9 +553,9 @@ class Connection:
                 return
             if response is not None:
                 self._enqueue(response)
-                self._record_latency(
-                    response, frame[1], 1, arrived
-                )  # frame[1] is the low byte of the API key
+                if not self.listener.internal:
+                    api_key = frame[1]  # the low byte is enough to tell APIs apart
+                    self._record_latency(response, api_key, 1, arrived)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             self._reject_request(error)
         self._end_burst(1, arrived)
@@ -573,7 +577,7 @@ class Connection:
         and the latency of its first request is recorded for all of them.
         """
         hub, inbox, outbox, queue = self._hub, self._inbox, self._outbox, self._queue
-        handle, now = hub.handle, hub.now
+        handler, now = hub.handler, hub.now
         max_frame_bytes = self.max_frame_bytes
         max_unsent = hub.max_unsent
         arrived = now()
@@ -586,10 +590,10 @@ class Connection:
         run_length = need = handled = 0
         hub.in_burst = self._bursting = True
         try:
-            for handled in hub.burst_range:
+            while handled < hub.max_requests_per_burst:
                 if end - position < 4:
                     break
-                (size,) = _unpack_length(view, position)
+                size: int = _unpack_length(view, position)[0]
                 if not 0 < size <= max_frame_bytes:
                     # This is no valid Kafka request. The first bytes of an HTTP request also read as too large a length.
                     is_http = self._try_serve_http(view, position, end)
@@ -603,7 +607,7 @@ class Connection:
                 if handled and now() > turn_end:  # every turn handles at least one frame
                     self._wait_for_turn(self._handle_inbox)
                     break
-                response = handle(self, view[position + 4 : frame_end])
+                response = handler.handle(self, view[position + 4 : frame_end])
                 # The low byte is enough to tell APIs apart.
                 api_key = view[position + 5] if size > 1 else 0
                 position = frame_end
@@ -624,12 +628,10 @@ class Connection:
                         self._record_latency(run_response, run_api_key, run_length, arrived)
                         run_response, run_api_key, run_length = response, api_key, 0
                     run_length += 1
+                handled += 1
                 if self._blocked:
-                    handled += 1  # the loop variable does not include this frame yet
                     break
             else:
-                # The burst has reached `max_requests_per_burst`.
-                handled = len(hub.burst_range)
                 self._wait_for_turn(self._handle_inbox)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             handled += 1  # the failed frame counts too
@@ -770,13 +772,13 @@ class Connection:
                 queue.append(response)
                 if response.mute:
                     self._blocked |= MUTED
-                elif len(queue) >= self._hub.limits.max_in_flight_requests:
+                elif len(queue) >= self._hub.max_in_flight_requests:
                     self._block_in_flight()
                 return
         if queue:
             queue.append(response)
             self._queued_bytes += response_size(response)
-            if len(queue) >= self._hub.limits.max_in_flight_requests:
+            if len(queue) >= self._hub.max_in_flight_requests:
                 self._block_in_flight()
         else:
             self._outbox.add(response)
@@ -835,7 +837,7 @@ class Connection:
             queue.popleft()
         self._queued_bytes -= outbox.size - size_before
         assert self._queued_bytes >= 0, "queued bytes are counted when queued"
-        if self._blocked & IN_FLIGHT and len(queue) <= self._hub.limits.max_in_flight_requests // 2:
+        if self._blocked & IN_FLIGHT and len(queue) <= self._hub.max_in_flight_requests // 2:
             self._unblock(IN_FLIGHT)
         if self._is_flush_pending:
             return
@@ -930,9 +932,7 @@ class Connection:
         if hub.reload is None or hub.now() - self._writing_since < _RELOAD_AFTER_S:
             return False
         try:
-            is_loading = hub.reload(
-                self._outbox.next_ranges(hub.limits.send_quantum_bytes), self._resume_sending
-            )
+            is_loading = hub.reload(self._outbox.next_ranges(hub.send_quantum_bytes), self._resume_sending)
         except OSError as error:
             self._tear_down(CloseReason.SEND_FAILED, str(error))
             return True
@@ -952,7 +952,7 @@ class Connection:
         is_all_sent = True
         if size_before or self._writing:
             try:
-                is_all_sent = outbox.send(self._stream, hub.limits.send_quantum_bytes)
+                is_all_sent = outbox.send(self._stream, hub.send_quantum_bytes)
             except OSError as error:
                 self._tear_down(CloseReason.BROKEN, str(error))
                 return True
@@ -1058,7 +1058,7 @@ class Connection:
 
     def unmute(self) -> None:
         """End the pause for a `Pending` that is still incomplete."""
-        if len(self._queue) >= self._hub.limits.max_in_flight_requests:
+        if len(self._queue) >= self._hub.max_in_flight_requests:
             self._block_in_flight()
         self._unblock(MUTED)
 
@@ -1180,10 +1180,8 @@ class Hub:
         "_waking",
         "audit",
         "broker_pool",
-        "burst_range",
         "connections",
         "frame_started",
-        "handle",
         "handler",
         "in_burst",
         "limits",
@@ -1191,6 +1189,8 @@ class Hub:
         "login_pool",
         "loop",
         "max_frame_bytes",
+        "max_in_flight_requests",
+        "max_requests_per_burst",
         "max_unsent",
         "metrics",
         "now",
@@ -1199,6 +1199,7 @@ class Hub:
         "receive_buffer",
         "reload",
         "removed",
+        "send_quantum_bytes",
         "turns",
         "unauthenticated",
         "unflushed",
@@ -1220,12 +1221,12 @@ class Hub:
         self.now = loop.time
         self.turns = Turns(loop)
         self.handler = handler
-        # `now`, `handle`, `max_frame_bytes` and `burst_range` are shortcuts that save lookups and calls for the
-        # connections.
-        self.handle = handler.handle
         self.limits = limits
+        # Copies of the limits that every request needs, which compiled code reads without a lookup.
         self.max_frame_bytes = limits.max_frame_bytes
-        self.burst_range = range(limits.max_requests_per_burst)
+        self.max_in_flight_requests = limits.max_in_flight_requests
+        self.max_requests_per_burst = limits.max_requests_per_burst
+        self.send_quantum_bytes = limits.send_quantum_bytes
         self.metrics = metrics
         self.outcomes = ListenerOutcomes()
         self.audit = audit

@@ -6,7 +6,6 @@ request, so the values are plain attributes. The monitoring package reads them w
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import defaultdict
 from enum import StrEnum
 from typing import Final
@@ -48,7 +47,7 @@ class CloseReason(StrEnum):
 
 
 # Six steps per power of ten, from 0.1 ms to 10 s: 0.1, 0.15, 0.2, 0.3, 0.5, 0.7, 1, 1.5 ms, and so on.
-DURATION_BOUNDS_S: Final = (
+DURATION_BOUNDS_S: Final[tuple[float, ...]] = (
     *(round(step * 10.0**decade, 6) for decade in range(-4, 1) for step in (1, 1.5, 2, 3, 5, 7)),
     10.0,
 )
@@ -67,7 +66,12 @@ class Durations:
 
     def add(self, seconds: float, requests: int = 1) -> None:
         """Record `requests` requests that took `seconds` each."""
-        self.counts[bisect_left(DURATION_BOUNDS_S, seconds)] += requests
+        bucket = 0
+        for bound_s in DURATION_BOUNDS_S:  # most requests fall into the first buckets
+            if seconds <= bound_s:
+                break
+            bucket += 1
+        self.counts[bucket] += requests
         self.total_s += seconds * requests
 
 

@@ -38,10 +38,11 @@ import mmap
 import os
 import random
 import ssl
-import struct
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Final, Protocol
+
+from librt.strings import BytesWriter, write_i16_be, write_i32_be
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.net.deadline import Deadline
@@ -71,29 +72,27 @@ RESPONSES_TO_SHRINK: Final = 100
 """A `ResponseBuffer` checks after this many responses whether it is larger than they needed."""
 # Every request and response starts with its length.
 _PREFIX_BYTES: Final = 4
-# Packs the start of a request: length, API key, API version and correlation id.
-_pack_header = struct.Struct(">ihhi").pack
-# The size of the last three of those fields. The length does not count itself.
-_HEADER_BYTES = 8
+# The size of a request's API key, API version and correlation id.
+_HEADER_BYTES: Final = 8
 # The offset after the length and the correlation id of a response. The body follows, or first the header's tagged fields.
-_RESPONSE_HEADER_END = 8
-_unpack_int32 = INT32.unpack_from
+_RESPONSE_HEADER_END: Final = 8
+_unpack_int32: Final = INT32.unpack_from
 # A large response gets several recv calls per loop iteration, but not so many that other connections starve.
-_RECVS_PER_WAKEUP = range(8)
+_RECVS_PER_WAKEUP: Final = 8
 # Correlation ids wrap around, so that they fit a signed 32-bit field.
-_CORRELATION_ID_MASK = 0x7FFFFFFF
+_CORRELATION_ID_MASK: Final = 0x7FFFFFFF
 
 # The response limit until the server has authenticated itself, so that an unknown server cannot make us allocate much.
-_MAX_AUTH_RESPONSE_BYTES = 16 * 1024
+_MAX_AUTH_RESPONSE_BYTES: Final = 16 * 1024
 # The most SCRAM iterations that a server may demand. This is Kafka's maximum, which costs 7 ms of CPU. A server that
 # demands more is not a Strandline broker.
-_MAX_ITERATIONS = 16_384
+_MAX_ITERATIONS: Final = 16_384
 # How many derived SCRAM keys are kept. Each restart of a peer brings a new salt, so the oldest keys are dropped.
-_MAX_CACHED_KEYS = 64
+_MAX_CACHED_KEYS: Final = 64
 # A connection authenticates again after a random fraction of its session's lifetime, chosen from this range.
-_REAUTHENTICATE_AFTER = (0.7, 0.9)
+_REAUTHENTICATE_AFTER: Final = (0.7, 0.9)
 # A peer's error message is cut to this length before it is quoted in ours.
-_MAX_MESSAGE_CHARACTERS = 200
+_MAX_MESSAGE_CHARACTERS: Final = 200
 
 
 class PeerError(Exception):
@@ -357,7 +356,7 @@ def _error_name(error_code: int) -> str:
         return f"error {error_code}"
 
 
-class SocketPeerConnection:
+class SocketPeerConnection(PeerConnection):
     """A `PeerConnection` over a stream. `max_response_bytes` may be raised once the peer is authenticated."""
 
     __slots__ = (
@@ -438,16 +437,14 @@ class SocketPeerConnection:
         if self._waiter is not None:
             raise RuntimeError(f"{self._name}: a request is already in flight")
         self._response.begin()
-        self._correlation_id = correlation_id = (self._correlation_id + 1) & _CORRELATION_ID_MASK
+        self._correlation_id = (self._correlation_id + 1) & _CORRELATION_ID_MASK
         if (api_key, version) != self._api:
             self._select_api(api_key, version)
-        tail = self._header_tail
-        size = _HEADER_BYTES + len(tail) + len(body)
         waiter: asyncio.Future[memoryview] = self._loop.create_future()
         self._waiter = waiter
         self._deadline.set(self._loop.time() + self._request_timeout_s)
         try:
-            self._unsent = _pack_header(size, api_key, version, correlation_id) + tail + body
+            self._unsent = self._frame(body)
             self._send()
             return await waiter
         except asyncio.CancelledError:
@@ -457,6 +454,18 @@ class SocketPeerConnection:
         finally:
             self._deadline.clear()
             self._waiter = None
+
+    def _frame(self, body: bytes) -> bytes:
+        """Return the current request with its length and header."""
+        api_key, version = self._api
+        frame = BytesWriter()
+        write_i32_be(frame, _HEADER_BYTES + len(self._header_tail) + len(body))
+        write_i16_be(frame, api_key)
+        write_i16_be(frame, version)
+        write_i32_be(frame, self._correlation_id)
+        frame.write(self._header_tail)
+        frame.write(body)
+        return frame.getvalue()
 
     def _select_api(self, api_key: int, version: int) -> None:
         """Prepare the parts of the headers that stay the same while the API and version do."""
@@ -519,7 +528,7 @@ class SocketPeerConnection:
                 return
             self._fail("received data without a request" if count else "closed by the other side")
             return
-        for _ in _RECVS_PER_WAKEUP:
+        for _ in range(_RECVS_PER_WAKEUP):
             room = response.room() if response.end else response.view
             try:
                 count = self._stream.recv_into(room)
@@ -539,7 +548,7 @@ class SocketPeerConnection:
         """Validate the header of a response and return its body. Raises DecodeError."""
         if self._unsent:
             raise DecodeError("received a response before the request was fully sent")
-        (correlation_id,) = _unpack_int32(frame, 4)
+        correlation_id: int = _unpack_int32(frame, _PREFIX_BYTES)[0]
         if correlation_id != self._correlation_id:
             raise DecodeError(
                 f"received a response to request {correlation_id}, expected {self._correlation_id}"
@@ -647,7 +656,7 @@ class ResponseBuffer:
         if not self.need:
             if self.end < _PREFIX_BYTES:
                 return
-            (size,) = _unpack_int32(self.view, 0)
+            size: int = _unpack_int32(self.view)[0]
             # The shortest response consists of a correlation id, which has the same size as the prefix.
             if not _PREFIX_BYTES <= size <= limit or size > self._limit:
                 raise DecodeError(

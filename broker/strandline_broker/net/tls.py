@@ -20,7 +20,9 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
+
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.net.connection import is_tls
 from strandline_broker.net.turns import Turns
@@ -29,13 +31,12 @@ from strandline_broker.seams.network import Address, Stream
 
 # Plaintext encrypted per call, which also limits the unsent ciphertext. It is below malloc's mmap threshold of
 # 128 KiB, so the memory is not mapped and unmapped each time.
-_CHUNK_BYTES = 64 * 1024
+_CHUNK_BYTES: Final = 64 * 1024
 # The most ciphertext that one recv call reads.
-_RECEIVE_BYTES = 256 * 1024
-_NOTHING = memoryview(b"")
+_RECEIVE_BYTES: Final = 256 * 1024
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TlsConfig:
     """The PEM files of a listener's certificate chain and private key, and how the listener verifies clients.
 
@@ -49,7 +50,7 @@ class TlsConfig:
     client_required: bool = True
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class LoadedFiles:
     """The contents of the PEM files from which a listener's current context was built.
 
@@ -152,6 +153,7 @@ class ReloadingContext:
         return str(error) if isinstance(error, NotTlsError) else f"TLS handshake failed: {error}"
 
 
+@mypyc_attr(native_class=False)
 class NotTlsError(OSError):
     """The client does not speak TLS."""
 
@@ -179,7 +181,7 @@ class TlsScratch:
         self.sending = memoryview(bytearray(_CHUNK_BYTES))
 
 
-class TlsStream:
+class TlsStream(Stream):
     """An encrypted `Stream`. Call `handshake` first, and read or write only after it has completed.
 
     OpenSSL never touches the socket. It reads from and writes to two memory buffers (BIOs):
@@ -196,6 +198,8 @@ class TlsStream:
 
     __slots__ = (
         "_closed",
+        "_decrypt_into",
+        "_encrypt_all",
         "_handshake_done",
         "_idle_since",
         "_incoming",
@@ -213,7 +217,6 @@ class TlsStream:
         "_unsent_ciphertext",
         "_writer",
         "has_received",
-        "peer",
     )
 
     def __init__(
@@ -234,7 +237,12 @@ class TlsStream:
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=self._server_side, server_hostname=server_hostname
         )
-        self._unsent_ciphertext = _NOTHING  # records that the socket has not accepted yet
+        # `SSLObject.read` and `write` only forward to a private object. Calling that directly saves interpreting them.
+        connection: Any = getattr(self._ssl, "_sslobj", self._ssl)
+        self._decrypt_into: Callable[[int, memoryview], int] = connection.read
+        self._encrypt_all: Callable[[Buffer], int] = connection.write
+        # Records that the socket has not accepted yet. The value is never empty.
+        self._unsent_ciphertext: bytes | memoryview | None = None
         # The callbacks that the user of this stream has registered.
         self._reader: Callable[[], None] | None = None
         self._writer: Callable[[], None] | None = None
@@ -249,14 +257,18 @@ class TlsStream:
         self._needs_ciphertext = False
         self._is_watching_writable = False
         self._closed = False
-        self.peer: Address = raw.peer
         self.has_received = False
         """On the server side, whether the client has sent a byte."""
 
     @property
+    def peer(self) -> Address:
+        """See `Stream.peer`."""
+        return self._raw.peer
+
+    @property
     def unsent(self) -> int:
         """See `Stream.unsent`."""
-        return len(self._unsent_ciphertext)
+        return 0 if self._unsent_ciphertext is None else len(self._unsent_ciphertext)
 
     @property
     def peer_certificate(self) -> dict[str, Any] | None:
@@ -397,7 +409,7 @@ class TlsStream:
         filled = 0
         while filled < room:
             try:
-                received: int = self._ssl.read(room - filled, buffer[filled:])  # type: ignore[assignment]  # bytes when given no buffer
+                received = self._decrypt_into(room - filled, buffer[filled:] if filled else buffer)
             except ssl.SSLWantReadError:
                 # OpenSSL has no complete record left. What it has read may have required a reply, for example to a key
                 # update. Send that now, and give up on a peer that lets such replies pile up in our memory.
@@ -448,24 +460,17 @@ class TlsStream:
     def send(self, parts: Sequence[Buffer], /, *, more: bool = False) -> int:
         """See `Stream.send`. Accepts at most 64 KiB, and joins small parts so that they share a TLS record."""
         del more  # a record is never delayed for later data
-        if len(self._unsent_ciphertext) and not self._flush():
+        if self._unsent_ciphertext is not None and not self._flush():
             raise BlockingIOError
-        room = _CHUNK_BYTES
-        pieces: list[Buffer] = []
-        for part in parts:
-            piece = part if len(part) <= room else memoryview(part)[:room]
-            pieces.append(piece)
-            room -= len(piece)
-            if not room:
-                break
-        data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-        if len(data):
+        data = _first_chunk(parts)
+        size = len(data)
+        if size:
             self._encrypt(data)
-        return _CHUNK_BYTES - room
+        return size
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:
         """See `Stream.sendfile`. The kernel cannot encrypt the file, so this reads and sends at most one chunk."""
-        if len(self._unsent_ciphertext) and not self._flush():
+        if self._unsent_ciphertext is not None and not self._flush():
             raise BlockingIOError
         buffer = self._scratch.sending[: min(count, _CHUNK_BYTES)]
         length = file.pread_into(buffer, offset)
@@ -474,23 +479,25 @@ class TlsStream:
         return length
 
     def _encrypt(self, data: Buffer) -> None:
-        written = self._ssl.write(data)
+        written = self._encrypt_all(data)
         assert written == len(data), "a memory BIO takes everything"
+        self._unsent_ciphertext = self._outgoing.read()  # the caller has flushed the earlier records
         self._flush()
 
     def _flush(self) -> bool:
         """Write ciphertext to the socket and return whether all was accepted. The rest is sent once it is writable."""
         while True:
-            if not len(self._unsent_ciphertext):
+            ciphertext = self._unsent_ciphertext
+            if ciphertext is None:
                 if not self._outgoing.pending:
                     break
-                self._unsent_ciphertext = memoryview(self._outgoing.read())
+                ciphertext = self._unsent_ciphertext = self._outgoing.read()
             try:
-                sent = self._raw.send((self._unsent_ciphertext,))
+                sent = self._raw.send((ciphertext,))
             except (BlockingIOError, InterruptedError):
                 self._watch_raw_stream(writable=True)
                 return False
-            self._unsent_ciphertext = self._unsent_ciphertext[sent:]
+            self._unsent_ciphertext = memoryview(ciphertext)[sent:] if sent < len(ciphertext) else None
         if self._writer is None:
             self._watch_raw_stream(writable=False)
         return True
@@ -506,7 +513,7 @@ class TlsStream:
             is_flushed = self._flush()
         except OSError:
             # The connection is broken. The next read or write gets the error from the socket.
-            self._unsent_ciphertext = _NOTHING
+            self._unsent_ciphertext = None
             self._watch_raw_stream(writable=False)
             is_flushed = True
         if is_flushed and self._writer is not None:
@@ -517,7 +524,7 @@ class TlsStream:
         self._writer = callback
         if callback is not None:
             self._watch_raw_stream(writable=True)
-        elif not len(self._unsent_ciphertext):
+        elif self._unsent_ciphertext is None:
             self._watch_raw_stream(writable=False)
 
     # --- closing --------------------------------------------------------------------------------------------
@@ -533,7 +540,7 @@ class TlsStream:
     def shutdown_write(self) -> None:
         """See `Stream.shutdown_write`."""
         self._send_close_notify()
-        if not len(self._unsent_ciphertext):
+        if self._unsent_ciphertext is None:
             self._raw.shutdown_write()
 
     def close(self) -> None:
@@ -546,3 +553,21 @@ class TlsStream:
         self._handshake_done = None
         self._send_close_notify()
         self._raw.close()
+
+
+def _first_chunk(parts: Sequence[Buffer]) -> Buffer:
+    """Return up to `_CHUNK_BYTES` from the start of the concatenated `parts`."""
+    first = parts[0]
+    if len(first) >= _CHUNK_BYTES:
+        return memoryview(first)[:_CHUNK_BYTES]
+    if len(parts) == 1:
+        return first
+    room = _CHUNK_BYTES
+    pieces: list[Buffer] = []
+    for part in parts:
+        if len(part) >= room:
+            pieces.append(memoryview(part)[:room])
+            break
+        pieces.append(part)
+        room -= len(part)
+    return b"".join(pieces)

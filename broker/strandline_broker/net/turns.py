@@ -37,6 +37,8 @@ from heapq import heappop, heappush
 from typing import Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from mypy_extensions import mypyc_attr
+
 _Result = TypeVar("_Result")
 
 PASS_S: Final = 0.002
@@ -52,7 +54,7 @@ CREDIT_S: Final = 0.01
 ones. It is also the most that one turn is charged, because a turn may include a pause of the whole process."""
 
 # Breaks ties in the heaps, so that shares with equal used time are served in order of arrival.
-_arrivals = itertools.count()
+_arrivals: Final = itertools.count()
 
 
 class ClientKey(NamedTuple):
@@ -63,6 +65,7 @@ class ClientKey(NamedTuple):
     client_id: str | None
 
 
+@mypyc_attr(weakrefs=True)
 class Share:
     """A node in the tree of shares. A leaf holds work in order of arrival, and any other node holds waiting children."""
 

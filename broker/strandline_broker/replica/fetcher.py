@@ -36,7 +36,7 @@ import contextlib
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
@@ -75,28 +75,30 @@ TruncationGuard: TypeAlias = "Callable[[Partition, int, int], bool]"
 
 It returns whether the follower may give up those committed records.
 """
-FETCH_VERSION = 17
-_FIRST_DELAY_S = 0.01
+FETCH_VERSION: Final = 17
+_FIRST_DELAY_S: Final = 0.01
 """The first delay of a partition after a condition that usually passes quickly, such as stale metadata."""
-_SLOW_SYNC_S = 0.1
+_SLOW_SYNC_S: Final = 0.1
 """How long a round waits for syncs. A partition whose sync takes longer is *slow*, and the round continues without it."""
-_SLOW_SYNC_POLL_MS = 50
+_SLOW_SYNC_POLL_MS: Final = 50
 """The longest that the leader may hold a Fetch while a partition is slow.
 
 The partition can return only with the next request, so the current request must not wait long for records.
 """
-_DISK_POLL_MS = 10
+_DISK_POLL_MS: Final = 10
 """Likewise while a thread truncates a log or writes its start offset, because the next request must report the result."""
-_ROOM_POLL_S = 1.0
+_ROOM_POLL_S: Final = 1.0
 """How often a replica that waits for room is checked, unless `CopyRoom` resumes it earlier."""
-_SESSION_ERRORS = (
+_SESSION_ERRORS: Final = (
     ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
     ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
 )
-_UNVERIFIABLE_GAPS = "its log was compacted against records that the new leader may not have"
-_MISSED_REMOVAL = "the leader has removed tombstones or transaction markers that this replica had not copied"
-_STALE_METADATA_ERRORS = (
+_UNVERIFIABLE_GAPS: Final = "its log was compacted against records that the new leader may not have"
+_MISSED_REMOVAL: Final = (
+    "the leader has removed tombstones or transaction markers that this replica had not copied"
+)
+_STALE_METADATA_ERRORS: Final = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.UNKNOWN_LEADER_EPOCH,
     ErrorCode.FENCED_LEADER_EPOCH,

@@ -12,7 +12,7 @@ If the leader does not create a session, every request is a full request. Source
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 FetchKey = tuple[bytes, int]
 """(topic id, partition)"""
 
-_INITIAL_EPOCH = 0
+_INITIAL_EPOCH: Final = 0
 """The session epoch of a full request, which tells the leader to create a new session."""
-_MAX_EPOCH = 2**31 - 1
+_MAX_EPOCH: Final = 2**31 - 1
 """The session epoch is a signed 32-bit field."""
 
 

@@ -34,7 +34,7 @@ removes a member that lacks committed records. `Leadership.lagging` has the deta
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_cluster.transitions import (
     FollowerProgress,
@@ -49,18 +49,18 @@ if TYPE_CHECKING:
     from strandline_cluster.model import PartitionState, ReplicaRef
     from strandline_cluster.transitions import Live
 
-MAX_ATTEMPTS = 8
+MAX_ATTEMPTS: Final = 8
 """Maximum number of ISR changes with an unknown outcome for one partition."""
-JOIN_WITHIN_S = 2.0
+JOIN_WITHIN_S: Final = 2.0
 """A follower may join the ISR only this soon after its last fetch.
 
 A follower that has stopped fetching may be dead, and the controller would only have to remove it again.
 """
-REJOIN_FIRST_S = 1.0
-REJOIN_MAX_S = 8.0
+REJOIN_FIRST_S: Final = 1.0
+REJOIN_MAX_S: Final = 8.0
 """Backoff before a follower may rejoin the ISR. It doubles on each join and is reset once the follower stays in sync."""
 
-_UNKNOWN = -1
+_UNKNOWN: Final = -1
 
 
 class Follower:

@@ -46,7 +46,7 @@ import logging
 from collections import deque
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
@@ -109,7 +109,7 @@ class Alignment(Enum):
     """
 
 
-_ALIGNING_LOG = Alignment.LOG
+_ALIGNING_LOG: Final = Alignment.LOG
 """An alias for the hot paths, because Python 3.11 looks up enum members slowly."""
 
 
@@ -129,7 +129,7 @@ def required_alignment(
     return Alignment.OFFSETS if has_group_offsets else Alignment.NONE
 
 
-NEW_LEADER_MS = 10_000
+NEW_LEADER_MS: Final = 10_000
 """Grace period in which a sequence gap gets the retriable NOT_LEADER_OR_FOLLOWER instead of OUT_OF_ORDER_SEQUENCE_NUMBER.
 
 Suppose that a producer has batches 5, 6 and 7 in flight, and batch 5 is rejected with a retriable error, for example
@@ -139,11 +139,13 @@ resend batches that may have been written, which creates duplicates.
 
 The period starts with the first batch of a leader epoch, and again with the first batch after a retriable rejection.
 """
-_RETRIED_IN_ORDER = frozenset(
+_RETRIED_IN_ORDER: Final = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
 )
 """The retriable errors after which the grace period of `NEW_LEADER_MS` starts again."""
-_FOLLOWING = "a mirror copies this topic from another cluster; write to that cluster, or promote the topic"
+_FOLLOWING: Final = (
+    "a mirror copies this topic from another cluster; write to that cluster, or promote the topic"
+)
 """The error message for a *following* topic, which a mirror fills from another cluster. This is unrelated to followers."""
 
 

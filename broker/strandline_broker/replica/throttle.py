@@ -12,28 +12,28 @@ whereas this module uses a token bucket.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-LEADER_REPLICAS = "leader.replication.throttled.replicas"
-FOLLOWER_REPLICAS = "follower.replication.throttled.replicas"
-LEADER_RATE = "leader.replication.throttled.rate"
-FOLLOWER_RATE = "follower.replication.throttled.rate"
+LEADER_REPLICAS: Final = "leader.replication.throttled.replicas"
+FOLLOWER_REPLICAS: Final = "follower.replication.throttled.replicas"
+LEADER_RATE: Final = "leader.replication.throttled.rate"
+FOLLOWER_RATE: Final = "follower.replication.throttled.rate"
 
-BURST_S = 1.0
+BURST_S: Final = 1.0
 """How many seconds of unused rate a throttle can save up for a burst."""
-MAX_WAIT_S = 1.0
+MAX_WAIT_S: Final = 1.0
 """A throttled replica retries after at most this long, because the rate may have been raised."""
-IN_SYNC_DEBT_S = 10.0
+IN_SYNC_DEBT_S: Final = 10.0
 """The most debt that in-sync replicas can cause, in seconds at the configured rate.
 
 Their bytes count toward the limit, but they never wait. Without this limit, fast producers would build up an ever
 larger debt, which would block the other replicas long after the producers have slowed down.
 """
-_MAX_CACHED_LISTS = 1024
-_ALL_REPLICAS = "*"
+_MAX_CACHED_LISTS: Final = 1024
+_ALL_REPLICAS: Final = "*"
 
 
 class TokenBucket:

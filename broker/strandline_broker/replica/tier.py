@@ -119,7 +119,7 @@ class PartitionTier:
     @property
     def log_start(self) -> int:
         """First offset that can be read from either tier."""
-        return self._log.tier.log_start  # type: ignore[union-attr]  # `_bounds`, inlined for every fetch
+        return self._bounds.log_start
 
     @property
     def readable_from(self) -> int:

@@ -7,7 +7,10 @@ time as its clock.
 from __future__ import annotations
 
 import time
-from typing import Protocol
+from typing import Final, Protocol
+
+_monotonic: Final = time.monotonic
+_time_ns: Final = time.time_ns
 
 
 class Clock(Protocol):
@@ -22,13 +25,15 @@ class Clock(Protocol):
         ...
 
 
-class SystemClock:
+class SystemClock(Clock):
     """The machine's clocks."""
 
     __slots__ = ()
 
-    monotonic = staticmethod(time.monotonic)
+    def monotonic(self) -> float:
+        """See `Clock.monotonic`."""
+        return _monotonic()
 
     def now_ms(self) -> int:
         """Return the wall clock in milliseconds."""
-        return time.time_ns() // 1_000_000
+        return _time_ns() // 1_000_000

@@ -22,11 +22,14 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Protocol, final
+
+from mypy_extensions import mypyc_attr
 
 Buffer = bytes | bytearray | memoryview
 
 
+@mypyc_attr(native_class=False)
 class DiskError(OSError):
     """A disk operation failed. `errno` gives the cause, such as ENOSPC for a full disk."""
 
@@ -185,6 +188,7 @@ class Disk(Protocol):
         ...
 
 
+@final
 class FileSlice:
     """A range of a file that a response sends without copying it through Python."""
 

@@ -19,17 +19,18 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
+from typing import Final
 
 from strandline_broker.seams import system
-from strandline_broker.seams.disk import Buffer, DiskError
+from strandline_broker.seams.disk import Buffer, DiskError, File
 from strandline_broker.seams.shrinking import shrink
 from strandline_tiered.stores.file_sync import sync_file
 
-_IOV_MAX = 1024
+_IOV_MAX: Final = 1024
 """The most buffers that one `pwritev` accepts."""
-_MODE_FILE = 0o640
-_MODE_DIR = 0o750
-_MAX_REMOVAL_DELAY_S = 2.0
+_MODE_FILE: Final = 0o640
+_MODE_DIR: Final = 0o750
+_MAX_REMOVAL_DELAY_S: Final = 2.0
 """How long after its request a gradual removal may still pause between its steps.
 
 A removal that has waited longer in the queue runs at full speed, so removals keep up with any rate of writes.
@@ -71,7 +72,7 @@ def _without_prefix(buffers: Sequence[Buffer], prefix_bytes: int) -> list[memory
     return views
 
 
-class LocalFile:
+class LocalFile(File):
     """An open file; see `disk.File`. Only one object at a time may append to a path."""
 
     __slots__ = ("_fd", "_open_descriptors", "_probe", "_size", "path")
@@ -129,7 +130,9 @@ class LocalFile:
                 self._size = start + written
             else:
                 written = 0  # too many buffers for one call, so `_append_rest` writes all of them
-            total = sum(map(len, buffers))
+            total = 0
+            for buffer in buffers:
+                total += len(buffer)
             if written != total:
                 self._append_rest(buffers, written)
         except OSError as error:

@@ -15,7 +15,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.seams.disk import Buffer, File
 from strandline_broker.seams.event_loop import BrokerLoop
@@ -25,17 +25,17 @@ _log = logging.getLogger(__name__)
 
 # The most connections to accept before other work may run. Setting up this many takes about as long as the time slice
 # that one busy connection gets (`net.turns`).
-_ACCEPTS_PER_WAKEUP = 16
+_ACCEPTS_PER_WAKEUP: Final = 16
 # The most bytes that `LocalStream.sendfile` copies at once from a file that has no descriptor.
-_COPY_CHUNK_BYTES = 256 * 1024
-_MSG_MORE: int = getattr(socket, "MSG_MORE", 0)
+_COPY_CHUNK_BYTES: Final = 256 * 1024
+_MSG_MORE: Final[int] = getattr(socket, "MSG_MORE", 0)
 # Temporary resource shortages of accept(2). The socket stays readable during a shortage, so an immediate retry would
 # spin. The acceptor pauses instead, for a time that doubles between the two limits below.
-_OUT_OF_RESOURCES = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-_ACCEPT_PAUSE_S = 0.1
-_ACCEPT_PAUSE_MAX_S = 2.0
+_OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+_ACCEPT_PAUSE_S: Final = 0.1
+_ACCEPT_PAUSE_MAX_S: Final = 2.0
 # Probe an idle peer after a minute and for another minute, so half-open connections close after two minutes.
-_KEEPALIVE_OPTIONS = (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 6))
+_KEEPALIVE_OPTIONS: Final = (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 6))
 
 
 def _configure_connection(sock: socket.socket) -> None:
@@ -57,8 +57,8 @@ def _plain_address(address: Any) -> Address:
     return host, port
 
 
-class LocalStream:
-    """A connected TCP socket. `recv_into` is the socket's own method, which saves a Python call on every read."""
+class LocalStream(Stream):
+    """A connected TCP socket."""
 
     __slots__ = (
         "_fd",
@@ -66,10 +66,10 @@ class LocalStream:
         "_has_writer",
         "_loop",
         "_paused_in",
+        "_peer",
+        "_recv_into",
+        "_send",
         "_sock",
-        "peer",
-        "recv_into",
-        "unsent",
     )
 
     def __init__(self, sock: socket.socket, peer: Address, loop: asyncio.AbstractEventLoop) -> None:
@@ -81,9 +81,24 @@ class LocalStream:
         self._has_writer = False
         # The loop, while it keeps this socket's reader registered but paused.
         self._paused_in: BrokerLoop | None = None
-        self.peer = peer
-        self.unsent = 0  # always 0, because only the kernel buffers the bytes of a plain socket
-        self.recv_into: Callable[[memoryview], int] = sock.recv_into
+        self._peer = peer
+        # Every request calls these two, so they are looked up only once.
+        self._recv_into: Callable[[memoryview], int] = sock.recv_into
+        self._send: Callable[[Buffer], int] = sock.send
+
+    @property
+    def peer(self) -> Address:
+        """See `Stream.peer`."""
+        return self._peer
+
+    @property
+    def unsent(self) -> int:
+        """Always 0, because only the kernel buffers the bytes of a plain socket."""
+        return 0
+
+    def recv_into(self, buffer: memoryview, /) -> int:
+        """See `Stream.recv_into`."""
+        return self._recv_into(buffer)
 
     def peek(self) -> bytes:
         """See `Stream.peek`."""
@@ -94,7 +109,7 @@ class LocalStream:
         if more:
             return self._sock.sendmsg(parts, (), _MSG_MORE)
         if len(parts) == 1:
-            return self._sock.send(parts[0])
+            return self._send(parts[0])
         return self._sock.sendmsg(parts)
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:

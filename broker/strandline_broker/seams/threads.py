@@ -20,13 +20,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-_QUICK_SWITCH_S = 0.0005
-_ITEMS_PER_GIL_RELEASE = 32
+_QUICK_SWITCH_S: Final = 0.0005
+_ITEMS_PER_GIL_RELEASE: Final = 32
 _saved_intervals_s: list[float] = []
 """The original switch interval, repeated for each active `quick_switches` block."""
 
@@ -110,8 +110,8 @@ class SystemThreads:
         time.sleep(seconds)
 
 
-class SystemWorkers:
-    """A thread pool that creates no futures. It implements `Workers`.
+class SystemWorkers(Workers):
+    """A thread pool that creates no futures.
 
     Threads are started on demand, up to `max_threads`. A new job wakes exactly one thread, the one that became idle
     last. The queue has no limit, so the caller must limit the number of jobs that it submits.

@@ -7,8 +7,8 @@ import logging
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.compiled.build import scanner_module
 from strandline_broker.wire import scanner_source
-from strandline_broker.wire.scanner_build import module_name
 
 __all__ = ["IS_COMPILED", "UNCOMPILED_WARNING", "RecordIndex", "Scanner"]
 
@@ -20,7 +20,7 @@ UNCOMPILED_WARNING: Final = (
 
 def _load() -> ModuleType:
     try:
-        return importlib.import_module(f"{__package__}.{module_name()}")
+        return importlib.import_module(scanner_module())
     except ModuleNotFoundError:
         return scanner_source
     except ImportError as error:

@@ -53,7 +53,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
 from strandline_broker.api.error_causes import ErrorCounts
@@ -65,6 +65,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cold_reads import MAX_LOADS_PER_FETCH, OVERDUE_TICKS, ColdRead, Load
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.deadline import Deadline
+from strandline_broker.replica.partition import FetchWaiter
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
@@ -90,13 +91,13 @@ if TYPE_CHECKING:
     from strandline_broker.wire.fetch import FetchRequest
     from strandline_cluster.view import ClusterView
 
-_NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
+_NO_ERRORS: Final[Mapping[TopicKey, KafkaError]] = {}
 # Positions in a `Row`: the log start offset, and the records.
-_ROW_LOG_START = 4
-_ROW_RECORDS = 7
-_FIRST_WITH_RACK = 11
+_ROW_LOG_START: Final = 4
+_ROW_RECORDS: Final = 7
+_FIRST_WITH_RACK: Final = 11
 """The first version in which a consumer may read from a follower."""
-_MAX_DISK_WAIT_S = float(OVERDUE_TICKS)
+_MAX_DISK_WAIT_S: Final = float(OVERDUE_TICKS)
 """How long one fetch may wait for the disk in total. It then reports KAFKA_STORAGE_ERROR for the partition."""
 
 
@@ -118,7 +119,7 @@ class _ColdScan:
         """The load of the response's first records. Once it is set, the pass only starts loads and takes no records."""
 
 
-class FetchOperation(Pending):
+class FetchOperation(Pending, FetchWaiter):
     """A parked fetch, which its watch wakes when data arrives."""
 
     __slots__ = (
@@ -149,7 +150,7 @@ class FetchOperation(Pending):
         reads: list[RemoteRead],
         available: int,
     ) -> None:
-        Pending.__init__(self, mute=True)
+        super().__init__(mute=True)
         self._handler = handler
         self.connection = connection
         self.version = header.api_version
@@ -226,7 +227,7 @@ class FetchHandler:
         self._deadlines: dict[Connection, Deadline] = {}
         # The parked fetches that have been woken, and respond in the next iteration of the loop.
         self._ready: list[FetchOperation] = []
-        # An additional result of `_read`. The caller resets it before the call, `_note_cold_read` fills it in, and the
+        # An additional result of `_read`, which resets it at its start. `_note_cold_read` fills it in, and the
         # caller inspects it afterwards. No other fetch can interfere, because `_read` never awaits. It stays None if all
         # records were in the page cache.
         self._cold: _ColdScan | None = None
@@ -269,7 +270,6 @@ class FetchHandler:
                 watch = session.watch = FetchWatch(request.isolation_level)
             targets_to_scan = watch.targets_to_scan(request, session.targets, now)
         reads: list[RemoteRead] = []
-        self._cold = None
         topics, byte_count, must_respond = self._read(
             connection, request, session, targets_to_scan, version, reads
         )
@@ -420,9 +420,8 @@ class FetchHandler:
             targets_to_scan = [*watch.changed]
         self._unpark(operation)
         version, correlation_id = operation.version, operation.correlation_id
-        self._cold = cold
         topics, byte_count, _ = self._read(
-            connection, request, session, targets_to_scan, version, [], final=True
+            connection, request, session, targets_to_scan, version, [], cold, final=True
         )
         if self._cold is not None and self._cold.first_load is not None:
             self._park_for_disk(operation, self._cold.first_load)
@@ -518,6 +517,7 @@ class FetchHandler:
         targets: Collection[FetchTarget],
         version: int,
         reads: list[RemoteRead],
+        cold: _ColdScan | None = None,
         *,
         final: bool = False,
     ) -> tuple[dict[TopicKey, list[Row]], int, bool]:
@@ -526,6 +526,7 @@ class FetchHandler:
         An error, a redirect or a diverging epoch requires an immediate response. An incremental fetch omits unchanged
         partitions. Unfinished bucket reads are appended to `reads`. `final` means that the fetch will not wait for them.
         """
+        self._cold = cold
         remaining_bytes = request.max_bytes if request.max_bytes < self._max_bytes else self._max_bytes
         topics: dict[TopicKey, list[Row]] = {}
         by_key = self._replicas.by_key

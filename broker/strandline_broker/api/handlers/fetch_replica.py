@@ -32,7 +32,7 @@ follower was last caught up. A feed has at most one entry per partition of its s
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -41,6 +41,7 @@ from strandline_broker.net.connection import Pending
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.compaction import note_catching_up
 from strandline_broker.replica.old_logs import LogPosition
+from strandline_broker.replica.partition import ReplicaWaiter
 from strandline_broker.wire.fetch import encode_fetch_response
 from strandline_cluster.model import ReplicaRef
 
@@ -63,24 +64,24 @@ if TYPE_CHECKING:
     TargetKey = tuple[TopicKey, int]
     """A topic's name or id, and a partition index."""
 
-HIGH_WATERMARK_DELAY_MS = 50
+HIGH_WATERMARK_DELAY_MS: Final = 50
 """Longest delay before a follower receives a high watermark that advanced without new records."""
-FULL_SCAN_INTERVAL_S = 1.0
+FULL_SCAN_INTERVAL_S: Final = 1.0
 """Shortest interval between full scans."""
-SCAN_INTERVAL_PER_PARTITION_S = 0.002
+SCAN_INTERVAL_PER_PARTITION_S: Final = 0.002
 """Interval between full scans per partition, which keeps the scans at about 1% of the leader's time."""
-FULL_SCAN_INTERVAL_MAX_S = 7.5
+FULL_SCAN_INTERVAL_MAX_S: Final = 7.5
 """Default for the longest interval between full scans."""
-MANY_JOINING = 100
+MANY_JOINING: Final = 100
 """Up to this many partitions whose ISR a follower may join are scanned with every fetch."""
-JOINING_SCAN_INTERVAL_S = 0.5
+JOINING_SCAN_INTERVAL_S: Final = 0.5
 """Interval between scans of more than `MANY_JOINING` partitions whose ISR a follower may join.
 
 A restarted broker rejoins thousands of ISRs while it fetches continuously. This is well below `leadership.JOIN_WITHIN_S`.
 """
 
 
-class ReplicaFeed:
+class ReplicaFeed(ReplicaWaiter):
     """Tracks which partitions have news for one follower connection, so that a fetch need not scan the idle ones.
 
     The feed outlives each fetch. Partitions call `data_arrived` and `high_watermark_moved`
@@ -258,7 +259,7 @@ class ReplicaFetchOperation(Pending):
         session: FetchSession | None,
         targets: Collection[FetchTarget],
     ) -> None:
-        Pending.__init__(self, mute=True)
+        super().__init__(mute=True)
         self._handler = handler
         self.connection = connection
         self.feed = feed

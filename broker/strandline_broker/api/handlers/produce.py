@@ -57,7 +57,7 @@ import struct
 from collections import Counter, deque
 from functools import partial
 from math import ceil, inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
@@ -79,6 +79,7 @@ from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.turns import LONE_TURN_S
 from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.replica.partition import AppendWaiter
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
@@ -116,25 +117,25 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_NO_ERRORS: Mapping[str | bytes, KafkaError] = {}
-MAX_LATE_BYTES = 64 << 20
+_NO_ERRORS: Final[Mapping[str | bytes, KafkaError]] = {}
+MAX_LATE_BYTES: Final = 64 << 20
 """The limit on the deferred batches of all clients. The last admitted request may exceed it."""
-_VALIDATION_GRACE_S = 1.0
+_VALIDATION_GRACE_S: Final = 1.0
 """Validation may exceed the request's timeout by this much, because some clients send 0 unless they use acks=all."""
-_INVALID_BATCH_ERRORS = frozenset(
+_INVALID_BATCH_ERRORS: Final = frozenset(
     (ErrorCode.CORRUPT_MESSAGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
 )
-FIRST_WITH_IMPLICIT_ADD = 12
+FIRST_WITH_IMPLICIT_ADD: Final = 12
 """First version in which the broker adds partitions to transactions."""
-_FIRST_WITH_ABORTABLE = 11
-_INTERNAL_TOPIC_MESSAGE = "only the cluster writes to its internal topics"
-_VALID_ACKS = frozenset((-1, 0, 1))
-_unpack_producer = struct.Struct(">qhi").unpack_from
+_FIRST_WITH_ABORTABLE: Final = 11
+_INTERNAL_TOPIC_MESSAGE: Final = "only the cluster writes to its internal topics"
+_VALID_ACKS: Final = frozenset((-1, 0, 1))
+_unpack_producer: Final = struct.Struct(">qhi").unpack_from
 """Reads the producer id, the producer epoch and the base sequence from a batch header."""
-_NO_ROW = new_result(-1)
+_NO_ROW: Final = new_result(-1)
 """A result without an error. It is passed to `partition_done` when a burst or a task ends, which has no row."""
 # The coordinator's errors that mean that it cannot verify a transaction yet. See `_transaction_error`.
-_RETRIABLE_ERRORS = frozenset(
+_RETRIABLE_ERRORS: Final = frozenset(
     (
         ErrorCode.CONCURRENT_TRANSACTIONS,
         ErrorCode.NETWORK_EXCEPTION,
@@ -149,7 +150,7 @@ invalid_batches = Counter({code.name: 0 for code in sorted(_INVALID_BATCH_ERRORS
 """Metric: the batches that this process rejected for their content, by error."""
 
 
-class ProduceOperation(Pending):
+class ProduceOperation(Pending, AppendWaiter):
     """One produce request, from staging until its response.
 
     The partitions of a request finish at different times. Each fills in its *row*, its entry in the response, and calls

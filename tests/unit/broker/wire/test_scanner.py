@@ -12,9 +12,9 @@ import pytest
 from tests.fuzz.scanner_targets import both_forms
 from tests.harness.log.batch_shapes import mutated, random_records, raw_batch, raw_record
 
+from strandline_broker.compiled import build
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.wire import scanner_build
 from strandline_broker.wire.batch import Record, iter_records, scan_batch
 from strandline_broker.wire.scanner import IS_COMPILED, RecordIndex, Scanner
 
@@ -107,10 +107,12 @@ def test_timestamps_overflow_as_in_java(base: int, delta: int, expected: int) ->
 
 @pytest.mark.parametrize("changed", ["scanner_source.py", "scanner_source.pxd"])
 def test_a_changed_source_does_not_match_the_old_binary(tmp_path: Path, changed: str) -> None:
-    for source in scanner_build.DIRECTORY.glob("scanner_*.p*"):
-        shutil.copy(source, tmp_path)
-    module_name = runpy.run_path(str(tmp_path / "scanner_build.py"))["module_name"]
-    assert module_name() == scanner_build.module_name()
-    with (tmp_path / changed).open("a") as file:
+    package = tmp_path / "strandline_broker"
+    for name in ("compiled/build.py", "wire/scanner_source.py", "wire/scanner_source.pxd"):
+        (package / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(build.IMPORT_ROOT / package.name / name, package / name)
+    module_name = runpy.run_path(str(package / "compiled/build.py"))["scanner_module"]
+    assert module_name() == build.scanner_module()
+    with (package / "wire" / changed).open("a") as file:
         file.write("\n")
-    assert module_name() != scanner_build.module_name()
+    assert module_name() != build.scanner_module()

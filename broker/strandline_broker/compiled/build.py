@@ -1,0 +1,195 @@
+"""Compiles parts of the broker from their Python source (ADR 18).
+
+- Cython compiles the *record scanner*, the loop over the records of a batch. That is quick, so every build tries.
+- mypyc compiles the *hot modules*, which run for every request. That takes minutes, so only `STRANDLINE_COMPILE=1` does.
+
+Each tool only generates C, and `_build_binaries` compiles and links the result. The binaries are installed beside their
+sources, and Python prefers a binary to a source of the same name.
+
+The build hook runs this file before Strandline is installed, so the file imports nothing from Strandline. As a script, it
+compiles the scanner for the working tree.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import importlib
+import os
+import shutil
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from setuptools import Extension
+
+_HOT_MODULES_BY_PACKAGE: Final = {
+    "api": "dispatch fetch_sessions fetch_watch",
+    "api.handlers": "fetch fetch_replica produce",
+    "log": (
+        "append_times boundaries changes cold_reads epochs flusher index_file indexes log producers segment "
+        "transactions validate"
+    ),
+    "net": "buffers connection deadline metrics peers tls turns",
+    "replica": "copying fetcher follower_session leadership partition repeated_reads throttle tier",
+    "seams": "clock disk local_disk local_network network poller scheduler threads",
+    "wire": "apis batch fetch primitives produce",
+}
+HOT_MODULES: Final = tuple(
+    f"strandline_broker.{package}.{name}"
+    for package, names in _HOT_MODULES_BY_PACKAGE.items()
+    for name in names.split()
+)
+"""The modules that mypyc compiles. They share one library, in which they call each other directly."""
+
+IMPORT_ROOT: Final = Path(__file__).absolute().parents[2]
+"""The directory that contains the package `strandline_broker`."""
+
+_SCANNER_SOURCES: Final = tuple(
+    IMPORT_ROOT / "strandline_broker" / "wire" / name for name in ("scanner_source.py", "scanner_source.pxd")
+)
+_SCANNER_PREFIX: Final = "strandline_broker.wire._scanner_"
+_SCANNER_DIRECTIVES: Final = {
+    "language_level": 3,
+    "boundscheck": True,
+    "overflowcheck": True,
+    "wraparound": False,  # so the bounds check also rejects negative indexes
+    "annotation_typing": False,
+    "auto_pickle": False,
+}
+
+# The types decide which code mypyc generates. Installed packages are ignored, so that every machine generates the same.
+_MYPY_CONFIG: Final = """\
+[mypy]
+mypy_path = {repository}/cluster, {repository}/tiered
+no_site_packages = True
+ignore_missing_imports = True
+follow_imports = silent
+cache_dir = {scratch}/mypy
+"""
+_MAX_COMPILERS: Final = 8
+"""The most C compilers that run at once. Each needs several hundred megabytes."""
+
+
+class CompileError(Exception):
+    """A compilation has failed. The tool has printed its own errors."""
+
+
+def scanner_module() -> str:
+    """Return the name of the compiled scanner. It has a digest of the sources, so an outdated binary is never imported."""
+    content = repr(_SCANNER_DIRECTIVES).encode() + b"".join(path.read_bytes() for path in _SCANNER_SOURCES)
+    return _SCANNER_PREFIX + hashlib.sha256(content).hexdigest()[:16]
+
+
+def binary_path(module: str) -> str:
+    """Return the path of a module's binary for this interpreter, relative to the import root."""
+    return module.replace(".", "/") + EXTENSION_SUFFIXES[0]
+
+
+def compile_into(target: Path, *, with_hot_modules: bool) -> list[Path]:
+    """Compile the scanner, and optionally the hot modules, into the import root `target`. Return the binaries.
+
+    Raises CompileError, in which case `target` is unchanged.
+    """
+    with tempfile.TemporaryDirectory(prefix="strandline-build-") as directory:
+        scratch = Path(directory)
+        # The scanner is first, so that a missing C compiler is noticed within seconds.
+        binaries = _build_binaries(_generate_scanner(scratch), scratch)
+        if with_hot_modules:
+            binaries += _build_binaries(_generate_hot_modules(scratch), scratch)
+        # Unlink instead of overwriting, because a running broker may have mapped the file.
+        for outdated in target.glob(binary_path(f"{_SCANNER_PREFIX}*")):
+            outdated.unlink()
+        for binary in binaries:
+            (target / binary).parent.mkdir(parents=True, exist_ok=True)
+            shutil.move(scratch / binary, target / binary)
+    return [target / binary for binary in binaries]
+
+
+def _generate_scanner(scratch: Path) -> list[Extension]:
+    from Cython.Build import cythonize
+    from setuptools import Extension
+
+    module = scanner_module()
+    _, _, name = module.rpartition(".")
+    for source in _SCANNER_SOURCES:
+        shutil.copyfile(source, scratch / f"{name}{source.suffix}")
+    extension = Extension(name, [str(scratch / f"{name}.py")])
+    (generated,) = cythonize([extension], compiler_directives=dict(_SCANNER_DIRECTIVES), quiet=True)
+    return [Extension(module, generated.sources)]
+
+
+def _generate_hot_modules(scratch: Path) -> list[Extension]:
+    from mypyc.build import mypycify
+
+    config = scratch / "mypy.ini"
+    config.write_text(_MYPY_CONFIG.format(repository=IMPORT_ROOT.parent, scratch=scratch))
+    # Tracebacks show these paths, so they are relative.
+    sources = [module.replace(".", "/") + ".py" for module in HOT_MODULES]
+    try:
+        with contextlib.chdir(IMPORT_ROOT):
+            extensions: list[Extension] = mypycify(
+                ["--config-file", str(config), *sources],
+                group_name="strandline_broker.compiled.hot",
+                multi_file=True,
+                opt_level="2",
+                debug_level="0",
+                target_dir=str(scratch / "generated"),
+            )
+    except SystemExit as error:
+        raise CompileError("mypyc has rejected the hot modules") from error
+    for extension in extensions:
+        # mypyc turns warnings into errors, so each new warning of a C compiler would break the installation.
+        extension.extra_compile_args = [*extension.extra_compile_args, "-Wno-error"]
+    return extensions
+
+
+def _build_binaries(extensions: list[Extension], scratch: Path) -> list[str]:
+    """Compile and link generated C, and return the binaries' paths in `scratch`. Raises CompileError.
+
+    setuptools' own command would compile the files of the shared library one after another.
+    """
+    from setuptools.errors import BaseError, CCompilerError
+
+    # Importing setuptools has provided these modules. They apply Python's own flags, and CC, CFLAGS and LDFLAGS.
+    compiler = importlib.import_module("distutils.ccompiler").new_compiler()
+    python_config = importlib.import_module("distutils.sysconfig")
+    python_config.customize_compiler(compiler)
+    compiler.add_include_dir(python_config.get_python_inc())
+    compiler.add_include_dir(python_config.get_python_inc(plat_specific=True))
+
+    def compile_file(extension: Extension, source: str) -> str:
+        (object_file,) = compiler.compile(
+            [source],
+            output_dir=str(scratch / "objects"),
+            include_dirs=extension.include_dirs,
+            extra_postargs=extension.extra_compile_args,
+        )
+        return str(object_file)
+
+    pool = ThreadPoolExecutor(min(os.cpu_count() or 1, _MAX_COMPILERS))
+    try:
+        jobs_by_binary = {}
+        for extension in extensions:
+            jobs = [pool.submit(compile_file, extension, source) for source in extension.sources]
+            jobs_by_binary[binary_path(extension.name)] = jobs
+        for binary, jobs in jobs_by_binary.items():
+            compiler.link_shared_object([job.result() for job in jobs], str(scratch / binary))
+    except (BaseError, CCompilerError) as error:
+        raise CompileError(
+            f"{error}\nCompiling needs a C compiler and Python's headers (Debian: gcc python3-dev)."
+        ) from error
+    finally:
+        pool.shutdown(cancel_futures=True)
+    return list(jobs_by_binary)
+
+
+if __name__ == "__main__":
+    try:
+        compile_into(IMPORT_ROOT, with_hot_modules=False)
+    except CompileError as error:
+        sys.exit(str(error))
