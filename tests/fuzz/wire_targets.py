@@ -21,7 +21,8 @@ from strandline_broker.wire.batch import (
 )
 from strandline_broker.wire.cold import decode_request, encode_request
 from strandline_broker.wire.compression import Compression, compress, decompress
-from strandline_broker.wire.fetch import decode_fetch, decode_fetch_response, encode_fetch_response
+from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch_client import decode_fetch_response
 from strandline_broker.wire.metadata import decode_metadata
 from strandline_broker.wire.produce import decode_produce
 from strandline_broker.wire.sasl import (

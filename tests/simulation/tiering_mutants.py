@@ -17,7 +17,7 @@ from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering import archiver, bucket
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket import Tiering
-from strandline_broker.wire.fetch import TierUpdate
+from strandline_broker.wire.fetch_tags import TierUpdate
 from strandline_tiered.protocol import machine as protocol
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.protocol.messages import ListManifests

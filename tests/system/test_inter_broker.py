@@ -22,7 +22,7 @@ from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
+from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
 
 INTERNAL = "INTERNAL"
 FETCH = ApiKey.FETCH

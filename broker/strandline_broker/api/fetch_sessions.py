@@ -31,12 +31,11 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.fetch import (
     FIRST_WITH_TOPIC_IDS,
-    NEVER_COMPACTED,
-    NO_GUARD,
     SMALL_RESPONSE_BYTES,
     encode_fetch_response,
     encode_small_fetch_response,
 )
+from strandline_broker.wire.fetch_tags import NEVER_COMPACTED, NO_GUARD
 
 if TYPE_CHECKING:
     import random
@@ -49,7 +48,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.leadership import Leadership
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierUpdate
+    from strandline_broker.wire.fetch import FetchRequest
+    from strandline_broker.wire.fetch_tags import CompactionOffsets, TierUpdate
     from strandline_cluster.view import ClusterView
 
 NO_RECORDS: Final = b""

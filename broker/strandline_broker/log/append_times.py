@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.log.files import write_end
 from strandline_broker.log.names import APPEND_TIMES
-from strandline_broker.wire.fetch import AppendAge
+from strandline_broker.wire.fetch_tags import AppendAge
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

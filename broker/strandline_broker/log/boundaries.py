@@ -35,7 +35,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.evidence import Bounds
 from strandline_broker.log.small_files import HOLDS, LOCAL_START, TIER_START
-from strandline_broker.wire.fetch import NO_GUARD
+from strandline_broker.wire.fetch_tags import NO_GUARD
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.evidence import Decision, Evidence
     from strandline_broker.log.small_files import SmallFile
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.wire.fetch import DeletionGuard
+    from strandline_broker.wire.fetch_tags import DeletionGuard
 
 logger = logging.getLogger(__name__)
 

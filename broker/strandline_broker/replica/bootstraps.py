@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
     from strandline_broker.replica.remote import TailState, TierBootstrap
-    from strandline_broker.wire.fetch import TierUpdate
+    from strandline_broker.wire.fetch_tags import TierUpdate
 
 logger = logging.getLogger(__name__)
 

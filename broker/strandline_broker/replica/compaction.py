@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.replica.leadership import Leadership
-    from strandline_broker.wire.fetch import CompactionOffsets, TierUpdate
+    from strandline_broker.wire.fetch_tags import CompactionOffsets, TierUpdate
 
 logger = logging.getLogger(__name__)
 

@@ -50,7 +50,7 @@ from strandline_broker.replica.remote import TailState
 from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
-from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
+from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.formats import FORMAT_6
 
@@ -65,7 +65,9 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.wire.fetch import FetchedPartition, FetchPartition, TierUpdate
+    from strandline_broker.wire.fetch import FetchPartition
+    from strandline_broker.wire.fetch_client import FetchedPartition
+    from strandline_broker.wire.fetch_tags import TierUpdate
     from strandline_cluster.model import ReplicaRef
     from strandline_cluster.view import ClusterView
 

@@ -36,7 +36,7 @@ from strandline_broker.wire.batch import (
     iter_batches,
     read_header,
 )
-from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
+from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.batch import BatchHeader
-    from strandline_broker.wire.fetch import FetchedPartition
+    from strandline_broker.wire.fetch_client import FetchedPartition
 
 logger = logging.getLogger(__name__)
 

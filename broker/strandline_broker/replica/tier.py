@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.wire.fetch import TierUpdate
+from strandline_broker.wire.fetch_tags import TierUpdate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.replica.probe import PartitionProbe
     from strandline_broker.replica.remote import RemoteLog
-    from strandline_broker.wire.fetch import DeletionGuard, TierStart
+    from strandline_broker.wire.fetch_tags import DeletionGuard, TierStart
 
 
 class Renewal(NamedTuple):

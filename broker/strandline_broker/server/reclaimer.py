@@ -19,7 +19,7 @@ from __future__ import annotations
 import gc
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.wire import primitives, produce
+from strandline_broker.wire import primitives
 from strandline_cluster import internal_topics, json_patch
 
 if TYPE_CHECKING:
@@ -68,7 +68,6 @@ class Reclaimer:
             return
         self._reclaimed_ids = self._view.purged_ids
         primitives.clear_cached_strings()
-        produce.clear_cached_layouts()
         internal_topics.partition_for.cache_clear()
         internal_topics.share_partition_for.cache_clear()
         json_patch.parse.cache_clear()

@@ -60,7 +60,7 @@ from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
-from strandline_broker.wire.fetch import TierStart
+from strandline_broker.wire.fetch_tags import TierStart
 from strandline_cluster.backoff import Backoff
 from strandline_tiered.formats.epochs import history_of
 from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName

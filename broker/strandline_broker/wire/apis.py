@@ -20,13 +20,15 @@ KRaft controller), `RequestHeader.json` and the other message schemas
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, final
+
+from librt.strings import read_i16_be, read_i32_be
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError, UnsupportedVersion
-from strandline_broker.wire.primitives import MALFORMED, skip_tagged_fields
+from strandline_broker.wire.primitives import MALFORMED, NO_TAGS, skip_tagged_fields
 
 NEVER_FLEXIBLE: Final = 1 << 15
 """The first flexible version of an API that has none. It exceeds every int16."""
@@ -34,8 +36,8 @@ RESTORE_POINT_KEY: Final = 10_000
 """Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
 _FIXED_HEADER_BYTES: Final = 10
 """The size of the API key, version, correlation id and length of the client id."""
-_unpack_header: Final = struct.Struct(">hhih").unpack_from
-_new: Final = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
+_USUAL_HEADER_BYTES: Final = 256
+"""How much of a request is copied to read its header. `wire.reader` explains why a copy is faster."""
 
 
 class ApiKey(IntEnum):
@@ -256,6 +258,7 @@ def response_header_version(api_key: int, api_version: int) -> int:
     return 1 if api_version >= first_flexible_version(api_key) else 0
 
 
+@final
 class Registry:
     """The APIs that one broker serves.
 
@@ -263,7 +266,7 @@ class Registry:
     semantics that it lacks. Minimum versions cannot be changed.
     """
 
-    __slots__ = ("_accepted", "ranges")
+    __slots__ = ("_by_key", "ranges")
 
     def __init__(self, implemented: Iterable[ApiKey], limits: dict[ApiKey, int] | None = None) -> None:
         limits = limits or {}
@@ -283,51 +286,48 @@ class Registry:
             ranges.append(entry._replace(max_version=max_version))
         self.ranges: tuple[ApiRange, ...] = tuple(ranges)
         """The ranges that ApiVersions advertises, sorted by key."""
-        self._accepted = frozenset(
-            (int(entry.key), version)
-            for entry in ranges
-            for version in range(entry.min_version, entry.max_version + 1)
-        )
+        self._by_key = {int(entry.key): entry for entry in ranges}
 
     def __contains__(self, api_key: int) -> bool:
-        return any(entry.key == api_key for entry in self.ranges)
+        return api_key in self._by_key
 
     def accepts(self, api_key: int, api_version: int) -> bool:
-        """Return whether this API version is served. This runs for every request, so it is a single set lookup."""
-        return (api_key, api_version) in self._accepted
+        """Return whether this API version is served."""
+        entry = self._by_key.get(api_key)
+        return entry is not None and entry.min_version <= api_version <= entry.max_version
 
     def check(self, api_key: int, api_version: int) -> None:
         """Raise UnsupportedVersion unless this API version is served.
 
         The caller then responds with version 0 to an ApiVersions request, and closes the connection for any other API.
         """
-        if (api_key, api_version) not in self._accepted:
+        if not self.accepts(api_key, api_version):
             raise UnsupportedVersion(api_key, api_version)
 
     def range_of(self, api_key: int) -> ApiRange | None:
         """Return the served versions of an API, or None."""
-        for entry in self.ranges:
-            if entry.key == api_key:
-                return entry
-        return None
+        return self._by_key.get(api_key)
 
 
-# Bound once, because `decode_request_header` runs for every request.
-_first_flexible: Final = FIRST_FLEXIBLE.get
-
-
-class RequestHeader(NamedTuple):
+@final
+@mypyc_attr(acyclic=True)
+class RequestHeader:
     """The header of a request.
 
     The response repeats `correlation_id`, by which the client matches it to the request. `client_id` is None if the
     client sent null. `body_offset` is not on the wire. It is the position in the frame at which the body begins.
     """
 
-    api_key: int
-    api_version: int
-    correlation_id: int
-    client_id: str | None
-    body_offset: int
+    __slots__ = ("api_key", "api_version", "body_offset", "client_id", "correlation_id")
+
+    def __init__(
+        self, api_key: int, api_version: int, correlation_id: int, client_id: str | None, body_offset: int
+    ) -> None:
+        self.api_key = api_key
+        self.api_version = api_version
+        self.correlation_id = correlation_id
+        self.client_id = client_id
+        self.body_offset = body_offset
 
 
 def decode_request_header(frame: memoryview) -> RequestHeader:
@@ -336,24 +336,26 @@ def decode_request_header(frame: memoryview) -> RequestHeader:
     Any key and version is accepted here, because the registry decides what is served. The client id is only a label, so
     invalid UTF-8 in it becomes replacement characters, as in Kafka. Raises DecodeError.
     """
+    data = (frame if len(frame) <= _USUAL_HEADER_BYTES else frame[:_USUAL_HEADER_BYTES]).tobytes()
     try:
-        api_key, api_version, correlation_id, client_id_length = _unpack_header(frame, 0)
+        api_key: int = read_i16_be(data, 0)
+        api_version: int = read_i16_be(data, 2)
+        correlation_id: int = read_i32_be(data, 4)
+        client_id_length: int = read_i16_be(data, 8)
         client_id: str | None = None
         end = _FIXED_HEADER_BYTES
-        if client_id_length > 0:
+        if client_id_length >= 0:
             end += client_id_length
-            if end > len(frame):
-                raise DecodeError(f"client id of {client_id_length} bytes exceeds the request")
-            client_id = str(frame[_FIXED_HEADER_BYTES:end], "utf-8", "replace")
-        elif client_id_length == 0:
-            client_id = ""
+            if end > len(data):
+                data = frame[:end].tobytes()
+                if end > len(data):
+                    raise DecodeError(f"client id of {client_id_length} bytes exceeds the request")
+            client_id = data[_FIXED_HEADER_BYTES:end].decode("utf-8", "replace")
         elif client_id_length != -1:  # -1 is null
             raise DecodeError(f"client id of {client_id_length} bytes")
-        if api_version >= _first_flexible(api_key, NEVER_FLEXIBLE):
-            if frame[end] == 0:  # no tagged fields
-                end += 1
-            else:
-                end = skip_tagged_fields(frame, end)
+        if api_version >= FIRST_FLEXIBLE.get(api_key, NEVER_FLEXIBLE):
+            has_no_tags = end < len(data) and data[end] == NO_TAGS
+            end = end + 1 if has_no_tags else skip_tagged_fields(frame, end)
     except MALFORMED as error:
         raise DecodeError(f"malformed request header: {error}") from error
-    return _new(RequestHeader, (api_key, api_version, correlation_id, client_id, end))
+    return RequestHeader(api_key, api_version, correlation_id, client_id, end)

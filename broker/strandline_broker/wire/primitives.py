@@ -2,7 +2,7 @@
 
 Readers take `(buffer, position)` and return `(value, next position)`. They raise DecodeError or one of the `MALFORMED`
 exceptions, which each codec catches once for the whole message. Every length is checked against the remaining bytes before
-anything is sliced or allocated. The hot codecs inline the one-byte cases and call these functions for the rest.
+anything is sliced or allocated. `wire.reader` handles the usual cases itself, and calls these functions for the rest.
 
 A *varint* has seven bits in each byte, lowest first, and the high bit marks that another byte follows. A signed varint is
 *zigzag* encoded: 0, -1, 1, -2 become 0, 1, 2, 3. The *flexible* versions of an API use *compact* strings and arrays, which
@@ -27,7 +27,10 @@ MALFORMED: Final = (struct.error, IndexError, UnicodeDecodeError)
 INT16: Final = struct.Struct(">h")
 INT32: Final = struct.Struct(">i")
 INT64: Final = struct.Struct(">q")
-NO_UUID: Final = bytes(16)
+NO_TAGS: Final = 0
+"""The only byte of an empty block of tagged fields."""
+UUID_BYTES: Final = 16
+NO_UUID: Final = bytes(UUID_BYTES)
 """The zero UUID stands for "none" on the wire."""
 Buffer = bytes | bytearray | memoryview
 _MAX_VARINT_SHIFT: Final = 28
@@ -257,9 +260,9 @@ _strings: Final = _EncodedStrings(_encode_string)
 _compact_strings: Final = _EncodedStrings(_encode_compact_string)
 
 # With `__getitem__` as the function, a cache hit runs no Python code.
-encode_string: Callable[[str], bytes] = _strings.__getitem__
+encode_string: Final[Callable[[str], bytes]] = _strings.__getitem__
 """Encode a string with an int16 length."""
-encode_compact_string: Callable[[str], bytes] = _compact_strings.__getitem__
+encode_compact_string: Final[Callable[[str], bytes]] = _compact_strings.__getitem__
 """Encode a compact string."""
 
 

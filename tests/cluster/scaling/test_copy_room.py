@@ -401,7 +401,7 @@ def test_a_copy_without_a_size_starts_if_its_first_response_has_no_records(tmp_p
     def empty_the_first_row(fetcher, followed, fetched, sent_at):
         if len(fetched.records) and not emptied:
             emptied.append(followed.key)
-            fetched = fetched._replace(records=b"")
+            fetched.records = memoryview(b"")
         return apply_row(fetcher, followed, fetched, sent_at)
 
     async def scenario():

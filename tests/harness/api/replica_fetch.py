@@ -22,13 +22,10 @@ from strandline_broker.log.log import Log
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.disk import FileSlice
+from strandline_broker.wire.apis import ApiKey, RequestHeader
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_broker.wire.fetch import (
-    FetchedPartition,
-    decode_fetch,
-    decode_fetch_response,
-    encode_fetch_request,
-)
+from strandline_broker.wire.fetch import decode_fetch
+from strandline_broker.wire.fetch_client import FetchedPartition, decode_fetch_response, encode_fetch_request
 from strandline_broker.wire.produce import ProduceResult, new_result
 from strandline_cluster.model import ReplicaRef
 
@@ -218,7 +215,7 @@ class Follower:
             session_id=session_id, session_epoch=epoch, topics=[(TOPIC_ID, entries)] if entries else [],
             forgotten=[(TOPIC_ID, list(forgotten))] if forgotten else [],
         )  # fmt: skip
-        header = cast("Any", SimpleNamespace(api_version=VERSION, correlation_id=1, body_offset=0))
+        header = RequestHeader(ApiKey.FETCH, VERSION, 1, None, 0)
         self.rows = None
         self.leader.replicas.looked_at.clear()
         answer = self.leader.handler.handle(

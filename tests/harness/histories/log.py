@@ -16,7 +16,7 @@ from strandline_broker.log.retention import apply_retention
 from strandline_broker.seams.disk import Disk
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.wire.batch import iter_batches
-from strandline_broker.wire.fetch import CompactionOffsets
+from strandline_broker.wire.fetch_tags import CompactionOffsets
 
 CONFIG = LogConfig(segment_bytes=700, index_interval_bytes=150, retention_ms=-1)
 

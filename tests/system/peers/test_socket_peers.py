@@ -277,7 +277,8 @@ def test_a_server_failure_during_a_request_closes_the_connection(tmp_path: Path)
             peers = here.peers(request_timeout_s=0.2, max_response_bytes=1 << 20)
 
             def wrong_id(header: RequestHeader, frame: memoryview) -> bytes:
-                return answer(header._replace(correlation_id=header.correlation_id + 1), b"x")
+                header.correlation_id += 1
+                return answer(header, b"x")
 
             def malformed(header: RequestHeader, frame: memoryview) -> bytes:
                 raise ValueError("as told")

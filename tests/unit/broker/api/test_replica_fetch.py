@@ -20,9 +20,7 @@ from strandline_broker.api.handlers.fetch_replica import (
 )
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.leadership import JOIN_WITHIN_S
-from strandline_broker.wire.fetch import (
-    FetchedPartition,
-)
+from strandline_broker.wire.fetch_client import FetchedPartition
 
 
 def copied(rows: dict[int, FetchedPartition] | None) -> list[int]:

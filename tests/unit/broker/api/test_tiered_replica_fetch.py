@@ -9,7 +9,7 @@ from tests.harness.api.replica_fetch import Follower, Leader, settled
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.tier import PartitionTier
-from strandline_broker.wire.fetch import TierUpdate
+from strandline_broker.wire.fetch_tags import TierUpdate
 
 KEY = "a/segment.seg"
 

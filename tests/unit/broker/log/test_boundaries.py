@@ -36,7 +36,7 @@ from strandline_broker.log.small_files import (
     FileState,
 )
 from strandline_broker.seams.clock import SystemClock
-from strandline_broker.wire.fetch import DeletionGuard
+from strandline_broker.wire.fetch_tags import DeletionGuard
 
 ID = UUID(int=1)
 CONFIG = LogConfig(retention_ms=-1, local_retention_ms=1)

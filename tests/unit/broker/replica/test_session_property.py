@@ -30,7 +30,9 @@ from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.fetcher import FetchSettings, LeaderFetcher
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.disk import FileSlice
-from strandline_broker.wire.fetch import CompactionOffsets, decode_fetch
+from strandline_broker.wire.apis import ApiKey, RequestHeader
+from strandline_broker.wire.fetch import decode_fetch
+from strandline_broker.wire.fetch_tags import CompactionOffsets
 from strandline_cluster.model import ReplicaRef
 
 LATENCY_S = 0.002
@@ -45,7 +47,7 @@ class Link(Connection):
 
     async def request(self, api_key, version, body):
         await asyncio.sleep(LATENCY_S)
-        header = SimpleNamespace(api_version=version, correlation_id=1)
+        header = RequestHeader(ApiKey.FETCH, version, 1, None, 0)
         response = self.handler.handle(self, header, decode_fetch(memoryview(body), 0, version))
         self.arrival = asyncio.get_running_loop().create_future()
         if isinstance(response, Pending):

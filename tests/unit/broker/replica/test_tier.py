@@ -18,7 +18,7 @@ from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.replica.remote import OffsetAt, RemoteUnavailable
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_broker.wire.fetch import TierStart
+from strandline_broker.wire.fetch_tags import TierStart
 from strandline_broker.wire.produce import ProduceResult, new_result
 
 NOW_MS = 1_700_000_000_000

@@ -15,7 +15,7 @@ from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.log.producers import encode as encode_producers
 from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.remote import RemoteUnavailable, TailState
-from strandline_broker.wire.fetch import AppendAge, TierStart, TierUpdate
+from strandline_broker.wire.fetch_tags import AppendAge, TierStart, TierUpdate
 
 MOVED = ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE
 TAIL = TailState(((1, 0), (2, 40)), (ProducerEntry(7, 3, (), NOW_MS),))

@@ -31,7 +31,7 @@ from strandline_broker.tiering.archiver import (
 )
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.scrub import LOSSES_INTERVAL_S, LOSSES_RECHECK_S
-from strandline_broker.wire.fetch import TierStart
+from strandline_broker.wire.fetch_tags import TierStart
 from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.reading.chunk_cache import ChunkCache

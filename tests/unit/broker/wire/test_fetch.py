@@ -13,7 +13,7 @@ from tests.harness.wire import oracle
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.apis import decode_request_header
 from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
-from strandline_broker.wire.produce import MAX_PARTITIONS
+from strandline_broker.wire.reader import MAX_PARTITIONS
 
 VERSIONS = range(4, 19)
 INT32 = st.integers(-(2**31), 2**31 - 1)
@@ -235,6 +235,16 @@ def test_records_of_every_length_of_a_varint(size: int) -> None:
     topics: Any = [("t", [(0, 0, 1, 1, 0, aborted, -1, size) for aborted in (None, [], [(1, 2)])])]
     parts = encode_fetch_response(12, 77, 0, 0, with_unreadable_records(topics))
     assert joined(parts) == kio_response(12, 0, 0, topics, 0, ())
+
+
+def test_a_response_is_as_long_as_its_length_prefix_allows() -> None:
+    def encode(size: int) -> list[Any]:
+        return encode_fetch_response(4, 1, 0, 0, [("t", [(0, 0, 1, 1, 0, None, -1, Unreadable(size))])])
+
+    largest = 2**31 - 1 - len(encode(0)[0][4:])
+    assert encode(largest)[0][:4] == b"\x7f\xff\xff\xff"
+    with pytest.raises(EncodeError, match="does not fit"):
+        encode(largest + 1)
 
 
 def test_unencodable_values_raise_encode_error() -> None:

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import datetime
 import uuid
+from operator import attrgetter
 from typing import Any
 
 import pytest
@@ -11,16 +12,10 @@ from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
-from strandline_broker.wire.fetch import (
-    TierStart,
-    TierUpdate,
-    _read_tier,
-    decode_fetch,
-    decode_fetch_response,
-    encode_fetch_request,
-    encode_fetch_response,
-)
-from strandline_broker.wire.produce import MAX_PARTITIONS
+from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
+from strandline_broker.wire.fetch_tags import TierStart, TierUpdate, _read_tier
+from strandline_broker.wire.reader import MAX_PARTITIONS
 
 VERSIONS = range(15, 19)
 HEADER_BYTES = 9
@@ -165,6 +160,21 @@ def test_unencodable_values_raise_encode_error(wrong: dict[str, Any]) -> None:
             decode_fetch_response(memoryview(bytearray(20)), version)
 
 
+def topics_of(response: Any) -> list[Any]:
+    fields = attrgetter(
+        "index",
+        "error_code",
+        "high_watermark",
+        "log_start_offset",
+        "diverging",
+        "leader",
+        "records",
+        "tier",
+        "compaction",
+    )
+    return [(topic_id, [fields(row) for row in rows]) for topic_id, rows in response.topics]
+
+
 def pair_or_none(epoch: int, other: int) -> tuple[int, int] | None:
     return None if (epoch, other) == DEFAULT else (epoch, other)
 
@@ -176,7 +186,7 @@ def test_responses_of_every_version_are_read_as_kio_wrote_them(version: int, dat
     entity = data.draw(oracle.entities(oracle.response_schema(1, version)))
     response = decode_fetch_response(oracle.body_frame(entity), version)
     assert (response.error_code, response.session_id) == (entity.error_code, entity.session_id)
-    assert response.topics == [
+    assert topics_of(response) == [
         (
             oracle.topic_id(topic.topic_id),
             [
@@ -235,7 +245,7 @@ def test_responses_of_our_leader_are_decoded(
     body = body_of(encode_fetch_response(version, 7, error, session, topics, 3, endpoints))
     response = decode_fetch_response(body, version)
     assert (response.error_code, response.session_id) == (error, session)
-    assert response.topics == [
+    assert topics_of(response) == [
         (topic_id, [seen(*entry) for entry in entries]) for topic_id, entries in topics
     ]
 
@@ -253,6 +263,13 @@ def sample() -> memoryview:
     return body_of(
         encode_fetch_response(17, 7, 0, 5, [(bytes(15) + b"\1", [full, plain])], 0, [(1, "h", 9, None)])
     )
+
+
+def test_a_replica_state_whose_own_tags_exceed_it_is_rejected() -> None:
+    start = bytes(21) + b"\1\1\1" + b"\1\1\x0d" + (5).to_bytes(4) + bytes(8)
+    assert decode_fetch(memoryview(start + b"\0"), 0, 17).replica_id == 5
+    with pytest.raises(DecodeError):
+        decode_fetch(memoryview(start + b"\1\0\0"), 0, 17)
 
 
 def test_records_are_slices_of_the_response() -> None:

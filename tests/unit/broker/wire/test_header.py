@@ -9,7 +9,7 @@ from kio.schema.request_header import v1, v2
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.wire.apis import RequestHeader, decode_request_header, request_header_version
+from strandline_broker.wire.apis import decode_request_header, request_header_version
 
 INT16 = st.integers(-(2**15), 2**15 - 1)
 INT32 = st.integers(-(2**31), 2**31 - 1)
@@ -29,8 +29,19 @@ def test_headers_are_read_as_kio_wrote_them(
             client_id=client_id,
         )
     )
-    expected = RequestHeader(key, version, correlation_id, client_id, len(data))
-    assert decode_request_header(memoryview(data + body)) == expected
+    header = decode_request_header(memoryview(data + body))
+    assert (header.api_key, header.api_version, header.correlation_id) == (key, version, correlation_id)
+    assert (header.client_id, header.body_offset) == (client_id, len(data))
+
+
+@pytest.mark.parametrize("length", [245, 246, 247, 32_767])
+def test_a_header_may_be_longer_than_the_part_that_is_copied_first(length: int) -> None:
+    data = b"\0\0\0\x0d\0\0\0\x07" + length.to_bytes(2) + b"c" * length + b"\0"
+    header = decode_request_header(memoryview(data + b"body"))
+    assert (header.client_id, header.body_offset) == ("c" * length, len(data))
+    for missing in (1, 2):
+        with pytest.raises(DecodeError):
+            decode_request_header(memoryview(data[:-missing]))
 
 
 def test_tagged_fields_of_the_header_are_skipped() -> None:

@@ -12,13 +12,8 @@ from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.apis import decode_request_header
-from strandline_broker.wire.produce import (
-    MAX_PARTITIONS,
-    Rejection,
-    decode_produce,
-    encode_produce_response,
-    new_result,
-)
+from strandline_broker.wire.produce import Rejection, decode_produce, encode_produce_response, new_result
+from strandline_broker.wire.reader import MAX_PARTITIONS
 
 VERSIONS = range(3, 14)
 INT32 = st.integers(-(2**31), 2**31 - 1)
