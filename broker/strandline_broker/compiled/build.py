@@ -134,7 +134,7 @@ def _generate_hot_modules(scratch: Path) -> list[Extension]:
         with contextlib.chdir(IMPORT_ROOT):
             extensions: list[Extension] = mypycify(
                 ["--config-file", str(config), *sources],
-                group_name="strandline_broker.compiled.hot",
+                group_name="strandline_hot",
                 multi_file=True,
                 opt_level="2",
                 debug_level="0",
