@@ -6,12 +6,15 @@ fail with the code. A file with a close reason's name closes the connections tha
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from strandline_broker.api.dispatch import Dispatcher
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.metrics import CloseReason
+from strandline_broker.net.server import Server
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import decode_request_header
 
@@ -21,7 +24,7 @@ CRASH = "crash"
 
 def install(switches: Path) -> None:
     """Patch the broker's classes."""
-    partition, handle = Broker.partition, Dispatcher.handle
+    partition, init = Broker.partition, Server.__init__
 
     def failing_partition(broker: Broker, topic: str, *arguments: Any) -> Any:
         if topic == CRASH and (switches / topic).exists():
@@ -35,10 +38,20 @@ def install(switches: Path) -> None:
         if name in CloseReason.__members__ and (switches / name).exists():
             connection.close("injected", CloseReason[name])
             return None
-        return handle(dispatcher, connection, frame)
+        return dispatcher.handle(connection, frame)
+
+    def init_with_closing(
+        server: Server, network: Any, dispatcher: Dispatcher, *rest: Any, **keywords: Any
+    ) -> None:
+        handler = SimpleNamespace(
+            handle=partial(closing_handle, dispatcher),
+            end_of_burst=dispatcher.end_of_burst,
+            connection_lost=dispatcher.connection_lost,
+        )
+        init(server, network, handler, *rest, **keywords)
 
     Broker.partition = failing_partition  # type: ignore[method-assign,assignment]
-    Dispatcher.handle = closing_handle  # type: ignore[method-assign,assignment]
+    Server.__init__ = init_with_closing  # type: ignore[method-assign,assignment]
 
 
 if __name__ == "sitecustomize":

@@ -12,6 +12,7 @@ from unittest import mock
 from tests.simulation.loop import VirtualLoop, simulate
 
 T = TypeVar("T")
+_MAX_CLOSES = 100
 
 
 def run(main: Coroutine[Any, Any, T], *, timeout_s: float = 600.0) -> T:
@@ -68,9 +69,10 @@ def run_with_processes(main: Callable[[VirtualLoop], Coroutine[Any, Any, T]], lo
 
 def _close(coroutine: Any) -> None:
     # A coroutine that awaits in a `finally` block survives `close`, so repeat it.
-    while getattr(coroutine, "cr_frame", None) is not None:
+    for _ in range(_MAX_CLOSES):
         with contextlib.suppress(BaseException):
             coroutine.close()
+            return
 
 
 def _complete(future: Future[T], job: Callable[[], T]) -> None:

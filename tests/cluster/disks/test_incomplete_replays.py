@@ -15,8 +15,8 @@ from tests.harness.trio import TOPIC, trio
 from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, read_committed
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.log import producers
 from strandline_broker.problems import Kind
+from strandline_broker.replica.repair import Repairs
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.model import ANNOTATION_ACCEPT, CLUSTER
@@ -33,8 +33,14 @@ async def send(three, value, sequence):
 
 
 def test_a_failed_replay_after_a_repair_forgets_no_open_transaction(tmp_path, monkeypatch):
-    def fail(*_):
-        raise OSError(errno.EMFILE, "Too many open files")
+    replay = Repairs._replay
+
+    def replay_without_reads(watcher, log, offset):
+        log.disk.fail_next("pread", errno.EMFILE, path_part=".log", times=1000)
+        try:
+            replay(watcher, log, offset)
+        finally:
+            log.disk.clear_faults()
 
     async def scenario():
         async with trio(tmp_path) as three:
@@ -47,7 +53,7 @@ def test_a_failed_replay_after_a_repair_forgets_no_open_transaction(tmp_path, mo
             await three.in_sync(3)
             flip_in(three, broker_id, FIRST)
             with monkeypatch.context() as patch:
-                patch.setattr(producers, "note_batch", fail)
+                patch.setattr(Repairs, "_replay", replay_without_reads)
                 await broker.scrub.scrub()
                 await until(lambda: repairs(broker))
                 await producer.end(commit=False)

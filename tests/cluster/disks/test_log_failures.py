@@ -11,8 +11,6 @@ from tests.harness.in_process import run, until
 from tests.harness.replica import transactional
 from tests.harness.trio import TOPIC, Trio, trio
 
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import Partition
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import CLEAN_STOP_FILE, load
@@ -125,12 +123,7 @@ def test_a_leader_that_stops_before_stepping_down_does_not_resume_its_epoch(tmp_
     run(scenario())
 
 
-def test_a_leader_whose_disk_does_not_come_back_is_succeeded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(log: Log, now_ms: int) -> None:
-        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the test broke the disk")
-
+def test_a_leader_whose_disk_does_not_come_back_is_succeeded(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
@@ -139,14 +132,16 @@ def test_a_leader_whose_disk_does_not_come_back_is_succeeded(
             assert await three.write(b"a") == [0]
             partition = three.partition(victim)
             assert partition is not None
-            monkeypatch.setattr(Log, "reopen", refuse)
+            disk = three.made.disk(victim)
+            disk.fail_next("listdir", errno.EIO, path_part=partition.log.directory, times=1000)
             partition.log.fail("the test broke the disk")
             await leader.log_failures.retry()
             await until(lambda: (found := three.leader()) is not None and found is not leader)
             await until(lambda: len(three.isr()) == 2 and victim not in three.isr())
             assert await three.write(b"b") == [0]
             assert await three.read(await three.in_sync(2)) == [b"a", b"b"]
-            monkeypatch.undo()
+            assert partition.log.failed
+            disk.clear_faults()
             await leader.log_failures.retry()
             await three.in_sync(3)
 

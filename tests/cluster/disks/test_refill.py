@@ -1,7 +1,6 @@
 """The only replica of a compacted log is repaired from a copy in the bucket that was cleaned differently."""
 
 import asyncio
-from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -14,8 +13,7 @@ from tests.harness.tiered_trio import Away
 from tests.harness.trio import TOPIC
 
 from strandline_broker.log import cleaner
-from strandline_broker.log.log import Log
-from strandline_broker.log.segment import Segment
+from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.refill import Refill
 from strandline_broker.tiering import archiver
 
@@ -126,21 +124,19 @@ def segment_files(topic, broker_id):
 
 async def crash_during_swap(topic, monkeypatch, renamed_segments):
     """Let the scrub start a repair, and crash when that many replacements have durable `.swap` names."""
-    change_suffix, renamed, broker_id = Segment.change_suffix, [], topic.leader_id
+    log, renamed, broker_id = topic.leader.log, [], topic.leader_id
 
-    def interrupted(segment, suffix):
-        renamed.append(segment)
-        if len(renamed) > renamed_segments:
-            segment._changes.add(partial(segment.disk.sync_dir, segment.directory))
-            segment._changes.add(fail)
-        change_suffix(segment, suffix)
+    def interrupt(_, operation, path):
+        if operation != "rename" or not path.endswith(".swap"):
+            return
+        if len(renamed) == renamed_segments:
+            log.disk.sync_dir(log.directory)
+            monkeypatch.setattr(ReplicaManager, "_reopen", AsyncMock(return_value=True))
+            raise OSError("interrupted by the test")
+        if path.endswith(".log.swap"):  # the last file of a segment
+            renamed.append(path)
 
-    def fail():
-        monkeypatch.setattr(Log, "reopen", lambda *_: None)
-        raise OSError("interrupted by the test")
-
-    log = topic.leader.log
-    monkeypatch.setattr(Segment, "change_suffix", interrupted)
+    monkeypatch.setattr(log.disk, "on_operation", interrupt)
     await topic.three.leader().scrub.scrub()
     await until(lambda: log.failed)
     await topic.three.crash(broker_id)

@@ -13,6 +13,7 @@ from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import commit_body
 from tests.harness.in_process import cluster, leads, now, run, running
+from tests.harness.partition_probes import RejectedAppends, StuckHighWatermark, injected, probed
 from tests.harness.problem_polls import problems_of
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 from tests.harness.tiered_trio import CONFIG, Away, stamped
@@ -20,12 +21,10 @@ from tests.harness.trio import patch_spec
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.shard import GroupShard
-from strandline_broker.log.log import Log
 from strandline_broker.monitoring import overview
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.problems import Kind, Tier
-from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store import summary
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
@@ -130,26 +129,29 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
     run(scenario())
 
 
-def _reject(*_):
-    raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "no space")
+@contextlib.contextmanager
+def _failing_writes(broker):
+    """Let batches be staged, but fail their write."""
+    log = broker.partition("t", 0).log
+    log.pause_count += 1
+    yield
+    log.pause_count -= 1
 
 
 @pytest.mark.parametrize(
-    ("patch", "cause"),
+    ("fault", "cause"),
     [
-        ((Log, "stage", _reject), "fail with KAFKA_STORAGE_ERROR (no space)"),
-        ((Log, "commit", _reject), "fail with KAFKA_STORAGE_ERROR"),
-        ((Partition, "advance_high_watermark", lambda self: None), "hang"),
+        (lambda _: injected(RejectedAppends("t", "no space")), "fail with KAFKA_STORAGE_ERROR (no space)"),
+        (_failing_writes, "fail with KAFKA_STORAGE_ERROR"),
+        (lambda _: injected(StuckHighWatermark("t")), "hang"),
     ],
 )
-def test_failing_produce_requests_are_reported_until_one_succeeds(tmp_path, patch, cause):
+@probed()
+def test_failing_produce_requests_are_reported_until_one_succeeds(tmp_path, fault, cause):
     async def scenario():
         async with site(tmp_path) as demo:
             body = {**produce("t", {0: batch(b"x")}), "timeout": 3000}
-            with pytest.MonkeyPatch.context() as broken:
-                broken.setattr(*patch)
-                if patch[1] == "commit":
-                    broken.setattr(Log, "stage", lambda *_: type("Staged", (), _STAGED))
+            with fault(demo.broker):
                 await demo.keep_asking(15, ApiKey.PRODUCE, PRODUCE_V, body)
                 assert not list(demo.broker.problems), "as long as a failover"
                 await demo.keep_asking(25, ApiKey.PRODUCE, PRODUCE_V, body)
@@ -161,18 +163,15 @@ def test_failing_produce_requests_are_reported_until_one_succeeds(tmp_path, patc
     run(scenario())
 
 
-_STAGED = {"base_offset": 0, "last_offset": 0, "log_append_time_ms": -1}
-
-
-def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path, monkeypatch):
+@probed()
+def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path):
     async def scenario():
         async with site(tmp_path) as demo:
             await leads(demo.broker, CONSUMER_OFFSETS)
             request = (ApiKey.OFFSET_COMMIT, 8, commit_body({0: 1}))
             await demo.keep_asking(30, *request)
             assert await demo.condition(CLUSTER) == ("True", "Ready")
-            with monkeypatch.context() as broken:
-                broken.setattr(Partition, "advance_high_watermark", lambda partition: None)
+            with injected(StuckHighWatermark(CONSUMER_OFFSETS)):
                 await demo.keep_asking(40, *request)
                 assert await demo.condition(CLUSTER) == ("False", "RequestsFailing")
                 assert f"{CONSUMER_OFFSETS}-" in (await demo.lines())[0]
@@ -183,13 +182,13 @@ def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize("code", [ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.MESSAGE_TOO_LARGE])
-def test_rejected_appends_of_a_coordinator_count_unless_one_group_can_cause_them(tmp_path, monkeypatch, code):
+@probed()
+def test_rejected_appends_of_a_coordinator_count_unless_one_group_can_cause_them(tmp_path, code):
     async def scenario():
         async with site(tmp_path) as demo:
             await leads(demo.broker, CONSUMER_OFFSETS)
             request = (ApiKey.OFFSET_COMMIT, 8, commit_body({0: 1}))
-            with monkeypatch.context() as broken:
-                broken.setattr(Log, "stage", Mock(side_effect=KafkaError(code, "the cause")))
+            with injected(RejectedAppends(CONSUMER_OFFSETS, "the cause", code)):
                 await demo.keep_asking(40, *request)
                 if code is ErrorCode.KAFKA_STORAGE_ERROR:
                     assert await demo.condition(CLUSTER) == ("False", "RequestsFailing")

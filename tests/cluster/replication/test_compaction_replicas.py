@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 from tests.harness.in_process import run, until
 from tests.harness.log.cleaner_support import batches_of, contents, keyed
+from tests.harness.partition_probes import probed
 from tests.harness.trio import TOPIC, Trio, trio
 
-from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
 from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.replica import compaction
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.server.cleaning import CleaningService
 from strandline_broker.wire.batch import iter_records
 
@@ -27,7 +28,7 @@ CONFIG = {
 }
 
 
-class Replicas:
+class Replicas(PartitionProbe):
     """A compacted partition on three brokers. The test decides when each cleaner runs and how far a follower may copy."""
 
     def __init__(self, three: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,11 +37,9 @@ class Replicas:
         """By broker id: the log end from which the leader sends no more records."""
         self._monkeypatch = monkeypatch
 
-        def throttled_s(_, partition, replica_id, now):
-            end = partition.leadership.followers[replica_id].log_end
-            return 0.01 if end >= self.paused_at.get(replica_id, end + 1) else 0.0
-
-        monkeypatch.setattr(ReplicaFetchHandler, "_throttle_delay_s", throttled_s)
+    def follower_delay_s(self, partition, replica_id):
+        end = partition.leadership.followers[replica_id].log_end
+        return 0.01 if end >= self.paused_at.get(replica_id, end + 1) else 0.0
 
     @property
     def leader_id(self) -> int:
@@ -144,9 +143,11 @@ async def replicas(
 ) -> AsyncIterator[Replicas]:
     monkeypatch.setattr(CleaningService, "_make_worker", lambda self: InlineWorker(self._disk))
     async with trio(directory, log_cleaner_backoff_ms="3600000", replica_fetch_max_bytes="1") as three:
-        await three.made.create_topic(TOPIC, config={**CONFIG, **config}, replicas=3)
-        await three.in_sync(3)
-        yield Replicas(three, monkeypatch)
+        topic = Replicas(three, monkeypatch)
+        with probed(topic):
+            await three.made.create_topic(TOPIC, config={**CONFIG, **config}, replicas=3)
+            await three.in_sync(3)
+            yield topic
 
 
 @pytest.mark.parametrize("policy", ["compact", "compact,delete"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import struct
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from tests.harness.in_process import cluster, leads, run, running, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.replica.partition import NEW_LEADER_MS
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 
@@ -173,10 +175,7 @@ def test_wrong_brokers_epochs_topics_and_offsets_get_their_error_codes(tmp_path:
     run(scenario())
 
 
-def test_idempotence_over_the_wire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # As a leader of long standing: a new one answers a gap differently, see `Partition.stage`.
-    monkeypatch.setattr("strandline_broker.replica.partition.NEW_LEADER_MS", 0)
-
+def test_idempotence_over_the_wire(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
@@ -191,6 +190,7 @@ def test_idempotence_over_the_wire(tmp_path: Path, monkeypatch: pytest.MonkeyPat
             assert await send(0) == (0, 0)
             assert await send(1) == (0, 1)
             assert await send(0) == (0, 0), "a repeated batch is answered with its first offset"
+            await asyncio.sleep(NEW_LEADER_MS / 1000)  # until then, a gap gets a retriable error
             assert (await send(3))[0] == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
             assert await send(2) == (0, 2)
             await client.close()

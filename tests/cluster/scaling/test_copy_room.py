@@ -18,7 +18,7 @@ from tests.harness.trio import Trio, ask, patch_spec, trio
 from strandline_broker.api.handlers import list_offsets
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.replica.fetcher import LeaderFetcher
+from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS
@@ -396,21 +396,23 @@ def reject_size_requests(monkeypatch, code):
 def test_a_copy_without_a_size_starts_if_its_first_response_has_no_records(tmp_path, monkeypatch):
     """A response has no records for a partition if other partitions have used up its size limit."""
     reject_size_requests(monkeypatch, ErrorCode.CORRUPT_MESSAGE)
-    apply_row, emptied = LeaderFetcher._apply_row, []
+    emptied = []
 
-    def empty_the_first_row(fetcher, followed, fetched, sent_at):
-        if len(fetched.records) and not emptied:
-            emptied.append(followed.key)
-            fetched.records = memoryview(b"")
-        return apply_row(fetcher, followed, fetched, sent_at)
+    class EmptyFirstResponse(PartitionProbe):
+        def follower_delay_s(self, partition, replica_id):
+            """Withhold the records on arrival of the first fetch, and when its wait ends."""
+            if len(emptied) == 2:
+                return 0.0
+            emptied.append(replica_id)
+            return 0.01
 
     async def scenario():
         async with site(tmp_path) as demo:
             await demo.create("archive", [0], 3)
-            monkeypatch.setattr(LeaderFetcher, "_apply_row", empty_the_first_row)
+            demo.three.brokers[0].partition("archive", 0).probe = EmptyFirstResponse()
             await demo.reassign("archive", [0, 1])
             await asyncio.sleep(10)
-            assert emptied
+            assert emptied == [1, 1]
             assert demo.isr("archive") == {0, 1}
 
     run(scenario())

@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 from tests.harness.in_process import now, run, until
 from tests.harness.raw_client import row
+from tests.harness.replica import transactional
 from tests.harness.share_client import (
     ACCEPT,
     CLOSE,
@@ -34,7 +35,7 @@ from strandline_broker.share.coordinator.operations import READ, WRITE
 from strandline_broker.share.state import UNSET, DeliveryState, StateBatch
 from strandline_broker.share_delivery import cache
 from strandline_broker.share_delivery.leader import VERIFY_INTERVAL_S
-from strandline_broker.wire import primitives
+from strandline_broker.wire import primitives, schema
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import MAGIC_OFFSET, iter_batches
 from strandline_cluster import model
@@ -519,8 +520,12 @@ async def test_a_waiting_fetch_gets_nothing_after_read_on_the_group_is_revoked(q
 
 @on_queue()
 async def test_a_group_id_that_no_group_can_have_opens_no_session(q):
+    def encode_without_limit(text):
+        data = text.encode()
+        return primitives.encode_uvarint(len(data) + 1) + data
+
     a = await q.worker()
-    with mock.patch.object(primitives, "_MAX_STRING_BYTES", 1 << 20):
+    with mock.patch.object(schema, "encode_compact_string", encode_without_limit):
         assert (await a.fetch(group_id="é" * 20_000)).error_code is ErrorCode.INVALID_REQUEST
     assert len(q.broker.share_delivery.sessions) == 0
 
@@ -566,10 +571,11 @@ async def test_records_after_an_open_transaction_wake_no_read_committed_fetch(q)
     waiting = await (await q.worker()).park()
     (leader,) = partition.fetch_waiters
     leader.add_waiter(type("Waiter", (), {"retry": lambda _: retries.append(1)})())
-    with mock.patch.object(type(partition), "last_stable_offset", 0):
-        await q.produce(1, 1, 1)
-        assert (retries, waiting.done()) == ([], False)
-    await q.produce(1)
+    transactional.write(partition, [b"open"], (7, 0, 0))
+    await q.produce(1, 1, 1)
+    assert (retries, waiting.done()) == ([], False)
+    transactional.end(partition, 7, 0, commit=True)
+    partition.log.sync_soon()
     assert acquired(await waiting) == [(0, 3, 1)]
 
 

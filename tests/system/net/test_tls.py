@@ -373,17 +373,36 @@ def test_log_lines_of_tls_clients_on_plain_listeners(
     assert "check security.protocol" in caplog.text
 
 
-def test_a_hello_that_waited_for_its_turn_has_time_to_finish(
-    authority: Authority, config: TlsConfig, monkeypatch
-) -> None:
+class Contended:
+    """A `SimulatedLoad` under which all work waits for a turn. `schedule` receives each pass."""
+
+    def __init__(self, turns, schedule):
+        self._turns = turns
+        self._schedule = schedule
+        turns.is_contended = True
+
+    def spent_s(self, measured_s):
+        return 0.0
+
+    def charged_s(self, measured_s):
+        return measured_s
+
+    def call_in_next_pass(self, serve):
+        def serve_and_stay_contended():
+            serve()
+            self._turns.is_contended = True
+
+        self._schedule(serve_and_stay_contended)
+
+
+def test_a_hello_that_waited_for_its_turn_has_time_to_finish(authority: Authority, config: TlsConfig) -> None:
     async def scenario() -> None:
         async with serving(tls=config, max_connections_before_login=1) as here:
             queued = []
-            with monkeypatch.context() as busy:
-                busy.setattr(here.server.turns, "is_contended", True)
-                busy.setattr(here.server.turns, "wait", lambda _, work: queued.append(work))
-                connecting = asyncio.create_task(TlsClient.connect(here.port, authority))
-                await until(lambda: bool(queued))
+            here.server.turns.simulated_load = Contended(here.server.turns, queued.append)
+            connecting = asyncio.create_task(TlsClient.connect(here.port, authority))
+            await until(lambda: bool(queued))
+            here.server.turns.simulated_load = None
             await asyncio.sleep(0.02)
             served_at = asyncio.get_running_loop().time()
             queued.pop()()
@@ -396,17 +415,11 @@ def test_a_hello_that_waited_for_its_turn_has_time_to_finish(
     run(scenario)
 
 
-def test_handshakes_wait_for_a_slot_and_for_their_turns(
-    authority: Authority, config: TlsConfig, monkeypatch
-) -> None:
+def test_handshakes_wait_for_a_slot_and_for_their_turns(authority: Authority, config: TlsConfig) -> None:
     async def scenario() -> None:
         async with serving(tls=config, max_connections_before_login=4) as here:
-            monkeypatch.setattr(
-                type(here.server.turns),
-                "is_contended",
-                property(lambda _: True, lambda *_: None),
-                raising=False,
-            )
+            call_soon = asyncio.get_running_loop().call_soon
+            here.server.turns.simulated_load = Contended(here.server.turns, call_soon)
             clients = await asyncio.gather(*(TlsClient.connect(here.port, authority) for _ in range(6)))
             for client in clients:
                 for body in (b"e", b"e" * 300_000):

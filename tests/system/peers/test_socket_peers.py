@@ -68,7 +68,8 @@ def test_a_wrong_token_is_rejected_and_appears_nowhere(
                     await asyncio.sleep(0)
             connection = await here.peers().connect("127.0.0.1", here.port)
             connection.close()
-            for text in (str(refused.value), caplog.text, repr(vars(peers))):
+            fields = [getattr(peers, name) for name in dir(peers) if not name.startswith("__")]
+            for text in (str(refused.value), caplog.text, repr(fields)):
                 assert TOKEN not in text
             assert OTHER_TOKEN not in str(refused.value) + caplog.text
 
@@ -250,9 +251,9 @@ def test_a_closed_port_and_a_silent_server_raise_peer_error() -> None:
 def test_a_cancelled_connect_leaks_no_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     streams: list[LocalStream] = []
 
-    class Watched(LocalNetwork):
+    class Watched:
         async def connect(self, host: str, port: int) -> LocalStream:
-            streams.append(await super().connect(host, port))
+            streams.append(await LocalNetwork().connect(host, port))
             return streams[-1]
 
     async def scenario() -> None:
