@@ -3,6 +3,8 @@
 Each target has its own process, because the fuzzer exits the process when it finishes. The corpus is kept in
 `.cache/fuzz/<target>` for the next run, and a failing input is saved there as `crash-...`. Add such an input to the
 target's seeds together with the fix. The exit status is 1 if an input failed.
+
+In a compiled installation, every input runs both compiled and from the working tree's source (`compiled_twin`).
 """
 
 from __future__ import annotations
@@ -16,18 +18,22 @@ import sys
 from pathlib import Path
 
 CORPUS = Path(".cache/fuzz")
+BROKER_SOURCE = Path(__file__).parents[2] / "broker"
 MEMORY_MIB = 1024
 INPUT_TIMEOUT_S = 10
 
 
-def child(name: str, seconds: int) -> None:
+def child(name: str, seconds: int, *, has_twin: bool) -> None:
     """Fuzz one target in this process; does not return."""
     atheris = importlib.import_module("atheris")  # optional, and without type information
 
+    sys.path.insert(0, str(BROKER_SOURCE))
     with atheris.instrument_imports(
         include=["strandline_broker", "strandline_cluster", "strandline_tiered", "kio"]
     ):
         from tests.fuzz.targets import TARGETS
+    from tests.fuzz.compiled_twin import Twin
+
     logging.disable()  # refusals are logged, and there will be many
     target = next(target for target in TARGETS if target.name == name)
     corpus = CORPUS / name
@@ -45,7 +51,7 @@ def child(name: str, seconds: int) -> None:
         "-print_final_stats=1",
         "-verbosity=0",
     ]
-    atheris.Setup(options, target.run)
+    atheris.Setup(options, Twin(target).compare if has_twin else target.run)
     atheris.Fuzz()
 
 
@@ -53,14 +59,15 @@ def main() -> int:
     """Run from the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--seconds", type=int, default=60, help="per target")
-    parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--child", metavar="FORM", help=argparse.SUPPRESS)
     parser.add_argument("targets", nargs="*", help="names; all without")
     arguments = parser.parse_args()
     if arguments.child:
-        child(arguments.targets[0], arguments.seconds)
+        child(arguments.targets[0], arguments.seconds, has_twin=arguments.child == "compiled")
         return 0
     from tests.fuzz.targets import TARGETS
 
+    from strandline_broker.compiled.form import FORM
     from strandline_broker.wire.scanner import IS_COMPILED
 
     names = [target.name for target in TARGETS]
@@ -68,14 +75,14 @@ def main() -> int:
     if unknown:
         parser.error(f"no target {', '.join(sorted(unknown))}; there are {', '.join(names)}")
     if not IS_COMPILED and "scanner" in (arguments.targets or names):
-        parser.error("the target `scanner` needs the compiled form; run `make scanner`")
-    failed = [name for name in arguments.targets or names if not _run(name, arguments.seconds)]
-    print(f"findings: {', '.join(failed) or 'none'}")  # noqa: T201 - what this program is for
+        parser.error("the target `scanner` needs the compiled scanner; run `make scanner`")
+    failed = [name for name in arguments.targets or names if not _run(name, arguments.seconds, FORM)]
+    print(f"findings in the {FORM} form: {', '.join(failed) or 'none'}")  # noqa: T201 - what this program is for
     return 1 if failed else 0
 
 
-def _run(name: str, seconds: int) -> bool:
-    command = [sys.executable, "-m", "tests.fuzz.run", "--child", "--seconds", str(seconds), name]
+def _run(name: str, seconds: int, form: str) -> bool:
+    command = [sys.executable, "-m", "tests.fuzz.run", "--child", form, "--seconds", str(seconds), name]
     done = subprocess.run(command, capture_output=True, text=True, check=False, errors="replace")
     output = (done.stderr + done.stdout).splitlines()
     runs = next((line.split()[-1] for line in output if "number_of_executed_units" in line), "?")

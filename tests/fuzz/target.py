@@ -2,6 +2,7 @@
 
 A target's `decode` accepts any bytes. `run` catches the exceptions that the decoder documents, and any other exception is a
 bug, including a failed assertion. `seeds` are valid inputs, so that mutations get past the first length check.
+Whatever `decode` returns must be equal in the compiled and the uncompiled form (`compiled_twin`).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ class Target:
     """A named decoder, the exceptions by which it may refuse, and inputs that it accepts."""
 
     name: str
-    decode: Callable[[bytes], None]
+    decode: Callable[[bytes], object]
     refusals: tuple[type[Exception], ...]
     seeds: tuple[bytes, ...]
 

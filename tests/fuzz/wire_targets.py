@@ -51,12 +51,13 @@ BATCHES = tuple(
 )
 
 
-def request_header(data: bytes) -> None:
+def request_header(data: bytes) -> object:
     header = decode_request_header(memoryview(bytearray(data)))
     assert 10 <= header.body_offset <= len(data)
+    return header
 
 
-def produce(data: bytes) -> None:
+def produce(data: bytes) -> object:
     (version,), body = split(data, 1)
     request = decode_produce(memoryview(bytearray(body)), 0, 3 + version % 11)
     total = 0
@@ -67,17 +68,19 @@ def produce(data: bytes) -> None:
                 assert not records.readonly
                 total += len(records)
     assert total <= len(body)
+    return request
 
 
-def fetch(data: bytes) -> None:
+def fetch(data: bytes) -> object:
     (version,), body = split(data, 1)
     request = decode_fetch(memoryview(bytearray(body)), 0, 4 + version % 15)
     for key, partitions in request.topics:
         assert isinstance(key, str) or len(key) == 16
         assert all(len(partition) == 6 for partition in partitions)
+    return request
 
 
-def fetch_response(data: bytes) -> None:
+def fetch_response(data: bytes) -> object:
     (version,), body = split(data, 1)
     response = decode_fetch_response(memoryview(bytearray(body)), 15 + version % 4)
     total = 0
@@ -87,17 +90,19 @@ def fetch_response(data: bytes) -> None:
             assert not partition.records.readonly
             total += len(partition.records) + 36
     assert total <= len(body)
+    return response
 
 
-def batch(data: bytes) -> None:
+def batch(data: bytes) -> object:
     header = read_header(data)
     crc_ok(memoryview(data))
-    count = 0
+    records = []
     for record in iter_records(data, _LIMIT):
-        count += 1
+        records.append(record)
         if header.is_control:
             read_end_txn_marker(record)
-    assert count == header.record_count
+    assert len(records) == header.record_count
+    return header, records
 
 
 def batch_sequence(data: bytes) -> None:
@@ -113,9 +118,9 @@ def decompression(data: bytes) -> None:
     assert len(decompress(kind % 8, body, _LIMIT)) <= _LIMIT
 
 
-def metadata(data: bytes) -> None:
+def metadata(data: bytes) -> object:
     (version,), body = split(data, 1)
-    decode_metadata(memoryview(body), 0, version % 14)
+    return decode_metadata(memoryview(body), 0, version % 14)
 
 
 def api_versions(data: bytes) -> None:
@@ -139,12 +144,12 @@ def sasl_response(data: bytes) -> None:
         assert len(decode_sasl_authenticate_response(memoryview(body)).token) <= len(body)
 
 
-def cold_request(data: bytes) -> None:
+def cold_request(data: bytes) -> object:
     """Any version of any API that has no codec of its own."""
     (number, version), body = split(data, 2)
     api = _COLD[number % len(_COLD)]
     version = api.min_version + version % (api.max_version - api.min_version + 1)
-    decode_request(api.key, version, memoryview(body), 0)
+    return decode_request(api.key, version, memoryview(body), 0)
 
 
 _HOT = (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.METADATA, ApiKey.API_VERSIONS)
