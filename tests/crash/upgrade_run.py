@@ -4,6 +4,8 @@
 transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that the newer
 brokers have written, and is upgraded again. Finally the cluster is lost and restored from its bucket. The run exits with 1
 if a key has a wrong value.
+
+In a compiled installation, broker 1 is upgraded to the working tree's source instead, so that both forms share the cluster.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import argparse
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -18,6 +21,7 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest.mock import patch
@@ -36,6 +40,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.harness.dev_cluster import DevCluster
 
+from strandline_broker.compiled.form import FORM
 from strandline_cluster.formats import FORMAT_5, FORMAT_VERSION
 from strandline_tiered.formats.keys import parse_key
 from strandline_tiered.formats.manifest import Manifest
@@ -44,6 +49,8 @@ from strandline_tiered.formats.manifest_format import decode_manifest
 PLAIN, TRANSACTIONAL = "table", "ledger"
 PARTITIONS = 3
 KEYS = 600
+WORKING_TREE = str(Path(__file__).parents[2])
+UNCOMPILED_BROKER = 1
 TIMEOUT_S = 90.0
 CONFIG = {
     "cleanup.policy": "compact",
@@ -164,7 +171,7 @@ def wait_for(what: str, condition: Callable[[], bool]) -> None:
 
 
 def replace_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: str) -> None:
-    """Restart a broker gracefully from another source tree; "" is this checkout."""
+    """Restart a broker gracefully from another source tree; "" is this installation."""
     selector.write_text(tree)
     old_pid = cluster.send(broker, signal.SIGTERM)
     wait_for(f"broker {broker} restarts", lambda: cluster.any_pid(broker) not in (None, old_pid))
@@ -178,6 +185,22 @@ def format_versions(cluster: NemesisCluster) -> set[int]:
     return {lease.format_version for lease in cluster.state().leases.values()}
 
 
+def form_of(cluster: NemesisCluster, broker: int) -> str:
+    """Return the form in a broker's metrics."""
+    port = cluster.state().leases[broker].http.port
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=TIMEOUT_S) as response:
+        match = re.search(r'^strandline_build_info\{.*\bform="(\w+)"', response.read().decode(), re.MULTILINE)
+    return match[1] if match else "not reported"
+
+
+def check_forms(cluster: NemesisCluster) -> str:
+    """Return a line with the form of each upgraded broker, which is a finding if a form is not the intended one."""
+    expected = dict.fromkeys(range(3), FORM) | {UNCOMPILED_BROKER: "uncompiled"}
+    forms = {broker: form_of(cluster, broker) for broker in expected}
+    line = ", ".join(f"broker {broker} is {form}" for broker, form in forms.items())
+    return line if forms == expected else f"FINDING {line}, instead of {expected}"
+
+
 def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> Iterator[str]:
     """Replace the brokers, and yield a line for each stage."""
     (old_format,) = format_versions(cluster)
@@ -188,9 +211,10 @@ def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> 
         time.sleep(8)
     for broker in range(3):
         assert uploads_compacted_topics or not manifests(bucket), "uploads began beside an earlier version"
-        replace_broker(cluster, broker, selector, "")
+        replace_broker(cluster, broker, selector, WORKING_TREE if broker == UNCOMPILED_BROKER else "")
         yield f"upgraded broker {broker}; the brokers announce formats {sorted(format_versions(cluster))}"
     assert format_versions(cluster) == {FORMAT_VERSION}
+    yield check_forms(cluster)
     wait_for("all partitions are uploaded", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
     yield "all partitions have a manifest"
     replace_broker(cluster, 0, selector, old)
@@ -205,6 +229,7 @@ def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> 
     yield "rolled back broker 0, which served as a leader"
     replace_broker(cluster, 0, selector, "")
     yield "upgraded broker 0 again"
+    yield check_forms(cluster)
 
 
 def strandline(*arguments: object) -> str:
