@@ -8,7 +8,7 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
-from tests.harness import search
+from tests.harness import patch_guard_plugin, search
 
 from strandline_broker.seams.collector import raise_gc_threshold
 
@@ -24,6 +24,7 @@ DEEP_TIER = Path(__file__).with_name("deep")
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(patch_guard_plugin)
     if search.DEPTH is not search.Depth.FAST:
         config.option.hypothesis_seed = str(search.SEED)
 

@@ -275,5 +275,6 @@ def _inherit_checkpoints() -> ExitStack:
         _inherit_checkpoints,
     ],
 )
+@pytest.mark.hot_mutant
 def test_a_broken_log_is_found_out(mutant: Callable[[], ExitStack]) -> None:
     assert _found(mutant()), f"{SEEDS_PER_MUTANT} seeds did not notice: {mutant.__doc__}"

@@ -19,6 +19,7 @@ from tests.simulation.tiering_schedule import ALL_FAULTS
 from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
 
 from strandline_broker.api.dispatch import build_registry
+from strandline_broker.compiled.form import FORM
 from strandline_broker.wire import cold
 
 # Garbage collection does not free everything that a schedule leaves behind, so worker processes are replaced regularly.
@@ -39,6 +40,7 @@ class Result:
     digest: str
     virtual_s: float
     cpu_s: float
+    form: str = "uncompiled"
 
     @property
     def ok(self) -> bool:
@@ -83,6 +85,7 @@ def _result(schedule: Schedule, mutant: str, *, halt: bool) -> Result:
         verdict.digest,
         verdict.virtual_s,
         time.process_time() - started,
+        FORM,
     )
 
 

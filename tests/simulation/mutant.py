@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from tests.harness.patch_guard import check_patch
 from tests.simulation.schedule import Schedule, Step, topics
 
 Patch = tuple[Any, str, Any]
@@ -33,7 +34,9 @@ class Mutant:
 
 @contextlib.contextmanager
 def patched(patches: list[Patch]) -> Iterator[None]:
-    """Replace attributes of the product, and restore them afterwards."""
+    """Replace attributes of the product, and restore them afterwards. Raises HotPatchError."""
+    for owner, name, _ in patches:
+        check_patch(owner, name)
     before = [(owner, name, _get(owner, name)) for owner, name, _ in patches]
     for owner, name, value in patches:
         _set(owner, name, value)

@@ -27,12 +27,16 @@ from tests.simulation.schedule import Schedule
 from tests.simulation.simulation import Verdict, run_schedule
 from tests.simulation.summary import Summary, to_line
 
+from strandline_broker.compiled.form import FORM
+
 EXAMPLES_SHOWN = 3
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status."""
     options = _parser().parse_args(arguments)
+    if FORM == "compiled" and (options.mutant or options.mutants is not None or options.coverage):
+        _parser().error("mutants and coverage need the uncompiled form")
     first = options.first_seed
     if options.seed is not None:
         options.seed += first
@@ -124,7 +128,7 @@ def _run_one(seed: int, *, trace: bool) -> int:
 
 
 def _print_schedule(schedule: Schedule) -> None:
-    print(f"seed {schedule.seed}, flush {schedule.flush}")
+    print(f"seed {schedule.seed}, flush {schedule.flush}, {FORM} form")
     for topic in schedule.topics:
         print(f"  topic {topic.name}: {topic.partitions} partitions, {topic.config}")
     for step in schedule.steps:

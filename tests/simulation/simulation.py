@@ -19,6 +19,7 @@ from pathlib import Path
 
 from tests.crash.history import Read
 from tests.harness.doubles.sim_disk import PowerLoss
+from tests.harness.patch_guard import guarded
 from tests.simulation.admin import Admin
 from tests.simulation.alarms import alarm_probes
 from tests.simulation.checkers import check_history, check_lookups, check_offsets
@@ -81,7 +82,7 @@ def run_schedule(
     schedule: Schedule, *, show: Callable[[str], None] | None = None, halt: bool = False
 ) -> Verdict:
     """Run one schedule. `show` prints every event as it happens, and `halt` stops at the first violation."""
-    with no_collections():
+    with guarded(), no_collections():
         return _run(schedule, show, halt=halt)
 
 

@@ -44,6 +44,7 @@ class Summary:
         self.failed: list[int] = []
         self.counts: Counter[str] = Counter()
         self.cpu_s = 0.0
+        self._forms: Counter[str] = Counter()
         self._virtual_s: list[float] = []
         self._operations: list[int] = []
         self._faults: list[int] = []
@@ -53,6 +54,7 @@ class Summary:
         self.schedules += 1
         self.counts += result.counts
         self.cpu_s += result.cpu_s
+        self._forms[result.form] += 1
         self._virtual_s.append(result.virtual_s)
         self._operations.append(result.operations)
         self._faults.append(result.faults)
@@ -67,6 +69,7 @@ class Summary:
             return
         virtual_s = sum(self._virtual_s)
         yield f"{number:,} schedules, {len(self.failed)} failed; {self.cpu_s / number:.2f} s of CPU each"
+        yield "form: " + ", ".join(f"{count:,} {form}" for form, count in sorted(self._forms.items()))
         yield f"virtual seconds: {virtual_s:,.0f}, at least {min(self._virtual_s):.1f} per schedule"
         yield f"client operations: {_spread(self._operations)}"
         yield f"faults: {_spread(self._faults)}"

@@ -142,6 +142,7 @@ def test_metadata_and_cached_fetches_do_not_wait_for_the_disk(tmp_path, monkeypa
     assert set(loop.calls) >= {"create", "datasync", "makedirs", "remove", "rename", "sync_dir", "truncate"}
 
 
+@pytest.mark.hot_mutant
 def test_file_changes_on_the_event_loop_are_reported_and_delay_requests(tmp_path, monkeypatch):
     monkeypatch.setattr(FileChanges, "is_inline", True)
     longest_s, reports = measure(tmp_path, monkeypatch, SlowDiskLoop())

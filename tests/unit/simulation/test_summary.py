@@ -28,6 +28,7 @@ def test_the_summary_lists_administration_separately_from_faults() -> None:
     added.add(result(2, fetches=1_500, kills=7))
     text = "\n".join(added.lines())
     assert "2 schedules, 0 failed; 0.50 s of CPU each" in text
+    assert "form: 2 uncompiled" in text
     assert "client operations: 2,514 (1,257.0 per schedule, at least 1,007)" in text
     assert "faults: 12 (6.0 per schedule, at least 5)" in text
     assert "faults: kill 12\nadministration: reassign 4" in text
