@@ -15,7 +15,7 @@ from strandline_broker.replica import manager
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.probe import PartitionProbe
 
-_EVENTS = [name for name in vars(PartitionProbe) if not name.startswith("_")]
+_EVENTS = [name for name in dir(PartitionProbe) if not name.startswith("_")]
 
 
 class _ProbeGroup(PartitionProbe):

@@ -215,7 +215,7 @@ class Partition:
         hidden: bool = False,
         unfit_epoch: int = -1,
         on_store_update: Callable[[], None] | None = None,
-        probe: PartitionProbe | None = None,
+        probe: PartitionProbe[Partition] | None = None,
     ) -> None:
         """`high_watermark` is the last one known to this broker. `hidden` means that the topic is deleted but not purged.
 

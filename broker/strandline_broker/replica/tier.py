@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.boundaries import LogTier
     from strandline_broker.log.log import Log
-    from strandline_broker.replica.probe import PartitionProbe
+    from strandline_broker.replica.probe import TierProbe
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.fetch_tags import DeletionGuard, TierStart
 
@@ -70,7 +70,7 @@ class PartitionTier:
         "wanted_log_start",
     )
 
-    def __init__(self, log: Log, moved: Callable[[], None], probe: PartitionProbe | None = None) -> None:
+    def __init__(self, log: Log, moved: Callable[[], None], probe: TierProbe | None = None) -> None:
         """Enable tiering for `log`. `moved` notifies followers and DeleteRecords requests of a changed offset.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR).
