@@ -16,7 +16,8 @@ The log keeps each producer's epoch and last five batches. A leader validates cl
 | yes, newer epoch | sequence 0 | accepted; the earlier batches are dropped from the state |
 | yes, newer epoch | other sequence | OUT_OF_ORDER_SEQUENCE_NUMBER |
 
-Entries are immutable tuples, so a failed write can restore the previous ones.
+Entries are immutable, so a failed write can restore the previous ones. Each batch creates a new entry, and compiled code
+creates an object of a plain class much faster than a named tuple or a dataclass.
 
 A transaction is *open* in this log from its first batch until its *marker*, the control batch with which the transaction
 coordinator commits or aborts it. The transaction is *settled* once that marker is below the high watermark.
@@ -65,7 +66,7 @@ from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heapreplace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, final
 
 from crc32c import crc32c
 from mypy_extensions import mypyc_attr
@@ -77,10 +78,12 @@ from strandline_broker.log.names import SNAPSHOT_SUFFIX, file_name
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import ALL_SETTLED, AbortedTransaction, Transactions
 from strandline_broker.wire.batch import (
+    CONTROL_FLAG,
     MAX_SEQUENCE,
     NO_PRODUCER_EPOCH,
     NO_SEQUENCE,
     NO_TIMESTAMP,
+    TRANSACTIONAL_FLAG,
     iter_records,
     read_end_txn_marker,
 )
@@ -88,11 +91,9 @@ from strandline_broker.wire.batch import (
 if TYPE_CHECKING:
     from strandline_broker.log.segment import Segment
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.wire.batch import BatchHeader
+    from strandline_broker.wire.batch import BatchHeader, HeaderFields
 
 logger = logging.getLogger(__name__)
-_new: Final = tuple.__new__
-"""Creates a named tuple without a call to Python code."""
 BATCHES_KEPT: Final = 5
 """An idempotent producer has at most five requests in flight, so a retry repeats one of its last five batches."""
 DEFAULT_EXPIRATION_MS: Final = 24 * 60 * 60 * 1000
@@ -106,13 +107,30 @@ NO_OFFSET: Final = -1
 _EVICTION_WARNING: Final = "some are evicted, so their retries may write duplicates"
 
 
-class ProducerBatch(NamedTuple):
+@final
+@mypyc_attr(acyclic=True)
+class ProducerBatch:
     """A recent batch of a producer. `timestamp` is the batch's largest timestamp, in milliseconds."""
 
-    last_sequence: int
-    last_offset: int
-    offset_delta: int
-    timestamp: int
+    __slots__ = ("last_offset", "last_sequence", "offset_delta", "timestamp")
+
+    def __init__(self, last_sequence: int, last_offset: int, offset_delta: int, timestamp: int) -> None:
+        self.last_sequence: Final = last_sequence
+        self.last_offset: Final = last_offset
+        self.offset_delta: Final = offset_delta
+        self.timestamp: Final = timestamp
+
+    def _fields(self) -> tuple[object, ...]:
+        return self.last_sequence, self.last_offset, self.offset_delta, self.timestamp
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ProducerBatch) and self._fields() == other._fields()
+
+    def __hash__(self) -> int:
+        return hash(self._fields())
+
+    def __repr__(self) -> str:
+        return f"ProducerBatch{self._fields()}"
 
     @property
     def first_sequence(self) -> int:
@@ -125,17 +143,66 @@ class ProducerBatch(NamedTuple):
         return self.last_offset - self.offset_delta
 
 
-class ProducerEntry(NamedTuple):
+@final
+@mypyc_attr(acyclic=True)
+class ProducerEntry:
     """State of one producer. `batches` is oldest first, at most five, all of `epoch`."""
 
-    producer_id: int
-    epoch: int = NO_PRODUCER_EPOCH
-    batches: tuple[ProducerBatch, ...] = ()
-    last_timestamp: int = NO_TIMESTAMP
-    coordinator_epoch: int = -1
-    """The coordinator epoch of the producer's last marker, or -1 if it has none."""
-    txn_first_offset: int = NO_OFFSET
-    """The first offset of the producer's open transaction, or `NO_OFFSET` if it has none."""
+    __slots__ = ("batches", "coordinator_epoch", "epoch", "last_timestamp", "producer_id", "txn_first_offset")
+
+    def __init__(
+        self,
+        producer_id: int,
+        epoch: int = NO_PRODUCER_EPOCH,
+        batches: tuple[ProducerBatch, ...] = (),
+        last_timestamp: int = NO_TIMESTAMP,
+        coordinator_epoch: int = -1,
+        txn_first_offset: int = NO_OFFSET,
+    ) -> None:
+        self.producer_id: Final = producer_id
+        self.epoch: Final = epoch
+        self.batches: Final = batches
+        self.last_timestamp: Final = last_timestamp
+        self.coordinator_epoch: Final = coordinator_epoch
+        """The coordinator epoch of the producer's last marker, or -1 if it has none."""
+        self.txn_first_offset: Final = txn_first_offset
+        """The first offset of the producer's open transaction, or `NO_OFFSET` if it has none."""
+
+    def _fields(self) -> tuple[object, ...]:
+        return (
+            self.producer_id,
+            self.epoch,
+            self.batches,
+            self.last_timestamp,
+            self.coordinator_epoch,
+            self.txn_first_offset,
+        )
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ProducerEntry) and self._fields() == other._fields()
+
+    def __hash__(self) -> int:
+        return hash(self._fields())
+
+    def __repr__(self) -> str:
+        return f"ProducerEntry{self._fields()}"
+
+    def with_timestamp(self, timestamp: int) -> ProducerEntry:
+        """Return a copy with another `last_timestamp`."""
+        return ProducerEntry(
+            self.producer_id,
+            self.epoch,
+            self.batches,
+            timestamp,
+            self.coordinator_epoch,
+            self.txn_first_offset,
+        )
+
+    def without_transaction(self) -> ProducerEntry:
+        """Return a copy that has no open transaction."""
+        return ProducerEntry(
+            self.producer_id, self.epoch, self.batches, self.last_timestamp, self.coordinator_epoch, NO_OFFSET
+        )
 
     @property
     def last_sequence(self) -> int:
@@ -157,6 +224,7 @@ class ReplayGap(NamedTuple):
     """The first offset of the oldest transaction that was open at the gap, or `first_offset` if there was none."""
 
 
+@final
 class Verification:
     """A pending check with the coordinator that this partition belongs to a transaction, made before its first batch.
 
@@ -176,6 +244,7 @@ IS_OPEN: Final = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
 """The transaction is already open in this partition and needs no verification."""
 
 
+@final
 class ProducerState:
     """The producers of one log.
 
@@ -245,12 +314,10 @@ class ProducerState:
         entry = self._entries.get(producer_id)
         if entry is None:
             return None
-        # This runs for every batch, so the fields are indexed: [1] is `epoch` and [2] is `batches`.
-        known_epoch = entry[1]
+        known_epoch = entry.epoch
         if epoch == known_epoch:
-            batches = entry[2]
-            # `batches[-1][0]` is the `last_sequence` of the newest batch.
-            expected = (batches[-1][0] + 1) & MAX_SEQUENCE if batches else 0
+            batches = entry.batches
+            expected = (batches[-1].last_sequence + 1) & MAX_SEQUENCE if batches else 0
             if first_sequence == expected or first_sequence < 0:
                 return None
             last_sequence = (first_sequence + offset_delta) & MAX_SEQUENCE
@@ -418,7 +485,7 @@ class ProducerState:
         if producer_id not in self._undo:
             self._undo[producer_id] = entry
         last_sequence = (first_sequence + offset_delta) & MAX_SEQUENCE if first_sequence >= 0 else NO_SEQUENCE
-        batch = _new(ProducerBatch, (last_sequence, last_offset, offset_delta, timestamp))
+        batch = ProducerBatch(last_sequence, last_offset, offset_delta, timestamp)
         if entry is None:
             txn_first_offset = NO_OFFSET
             if transactional:
@@ -439,23 +506,26 @@ class ProducerState:
         if transactional and txn_first_offset == NO_OFFSET:
             txn_first_offset = last_offset - offset_delta
             self._begin(producer_id, txn_first_offset)
-        # The fields are indexed for speed: [1] is `epoch`, [2] is `batches` and [4] is `coordinator_epoch`.
-        recent_batches = (*entry[2][1 - BATCHES_KEPT :], batch) if entry[1] == epoch else (batch,)
-        self._entries[producer_id] = _new(
-            ProducerEntry, (producer_id, epoch, recent_batches, timestamp, entry[4], txn_first_offset)
+        batches: tuple[ProducerBatch, ...] = (batch,)
+        if entry.epoch == epoch:
+            batches = entry.batches[1 - BATCHES_KEPT :] + batches
+        self._entries[producer_id] = ProducerEntry(
+            producer_id, epoch, batches, timestamp, entry.coordinator_epoch, txn_first_offset
         )
 
-    def note_header(self, header: BatchHeader) -> None:
+    def note_header(self, header: HeaderFields) -> None:
         """Record a data batch from replication or recovery. Use `note_marker` for control batches."""
-        if header.producer_id >= 0 and not header.is_control:
+        base_offset, _, _, _, _, attributes, delta, _, timestamp, producer_id, epoch, sequence, _ = header
+        if producer_id >= 0 and not attributes & CONTROL_FLAG:
+            transactional = attributes & TRANSACTIONAL_FLAG != 0
             self.note(
-                header.producer_id,
-                header.producer_epoch,
-                header.base_sequence,
-                header.last_offset_delta,
-                header.base_offset + header.last_offset_delta,
-                header.max_timestamp,
-                transactional=header.is_transactional,
+                producer_id,
+                epoch,
+                sequence,
+                delta,
+                base_offset + delta,
+                timestamp,
+                transactional=transactional,
             )
 
     def note_marker(
@@ -523,7 +593,7 @@ class ProducerState:
                 # The marker may have been in the gap only if the producer's last batch precedes the gap.
                 if entry.batches and entry.last_offset < gap.first_offset:
                     self._transactions.forget(entry.txn_first_offset)
-                    self._entries[entry.producer_id] = entry._replace(txn_first_offset=NO_OFFSET)
+                    self._entries[entry.producer_id] = entry.without_transaction()
         if self.awaits_gaps:
             remaining = [gap.first_offset for gap in self.replay_gaps if gap.end_offset > start_offset]
             self._awaited_from = min(remaining, default=ALL_SETTLED)
@@ -560,7 +630,7 @@ class ProducerState:
         without_timestamp = [entry for entry in self._entries.values() if entry.last_timestamp < 0]
         for entry in without_timestamp:
             # The last batch has no timestamp, so the idle time counts from this check.
-            self._entries[entry.producer_id] = entry._replace(last_timestamp=now_ms)
+            self._entries[entry.producer_id] = entry.with_timestamp(now_ms)
         expired = [
             entry.producer_id
             for entry in self._entries.values()
@@ -768,16 +838,27 @@ def encode(entries: Iterable[ProducerEntry]) -> bytes:
     last_offsets = sorted(entry.last_offset for entry in entries if len(entry.batches) > 1)
     offsets_of_recent_writers = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
     body = bytearray()
-    for producer_id, epoch, batches, timestamp, coordinator_epoch, txn_first_offset in entries:
-        sequence, offset, delta, _ = batches[-1] if batches else _NO_BATCH
-        if offset in offsets_of_recent_writers:
-            for earlier_batch in batches[:-1]:
-                body += _ENTRY.pack(producer_id, epoch, *earlier_batch, coordinator_epoch, txn_first_offset)
-        body += _ENTRY.pack(
-            producer_id, epoch, sequence, offset, delta, timestamp, coordinator_epoch, txn_first_offset
-        )
+    for entry in entries:
+        last_batch = entry.batches[-1] if entry.batches else _NO_BATCH
+        if last_batch.last_offset in offsets_of_recent_writers:
+            for batch in entry.batches[:-1]:
+                body += _encode_row(entry, batch, batch.timestamp)
+        body += _encode_row(entry, last_batch, entry.last_timestamp)
     content = _COUNT.pack(len(body) // _ENTRY.size) + body
     return struct.pack(">hI", VERSION, crc32c(content)) + content
+
+
+def _encode_row(entry: ProducerEntry, batch: ProducerBatch, timestamp: int) -> bytes:
+    return _ENTRY.pack(
+        entry.producer_id,
+        entry.epoch,
+        batch.last_sequence,
+        batch.last_offset,
+        batch.offset_delta,
+        timestamp,
+        entry.coordinator_epoch,
+        entry.txn_first_offset,
+    )
 
 
 def decode(data: bytes) -> list[ProducerEntry]:

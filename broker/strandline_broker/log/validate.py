@@ -39,7 +39,6 @@ from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     COMPRESSION_MASK,
     CONTROL_FLAG,
-    HEADER,
     HEADER_SIZE,
     LENGTH_OFFSET,
     LOG_APPEND_TIME_FLAG,
@@ -49,6 +48,7 @@ from strandline_broker.wire.batch import (
     TRANSACTIONAL_FLAG,
     crc_ok,
     read_header,
+    read_header_fields,
     set_crc,
     set_max_timestamp_and_crc,
 )
@@ -60,10 +60,9 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
-    from strandline_broker.wire.batch import BatchHeader
+    from strandline_broker.wire.batch import BatchHeader, HeaderFields
     from strandline_broker.wire.primitives import Buffer
 
-_unpack_header: Final = HEADER.unpack_from
 _RESTRICTED_FLAGS: Final = TRANSACTIONAL_FLAG | CONTROL_FLAG
 _LAST_CODEC: Final = int(Compression.ZSTD)
 _GZIP: Final = int(Compression.GZIP)
@@ -80,9 +79,6 @@ _MAX_INLINE_GZIP_BYTES: Final = 256 << 10
 """The most bytes that the event loop decompresses from gzip, which takes several times as long as the other work."""
 _MAX_SIZE_FIELD_BYTES: Final = 5
 """The longest encoding of the varint that precedes each record with its size."""
-
-Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
-"""The fields of `BatchHeader` as a plain tuple, which is cheaper to create for every batch."""
 
 
 def invalid_record(message: str) -> KafkaError:
@@ -107,7 +103,7 @@ def validate_client_batch(
     now_ms: int,
     checked: LogConfig | None = None,
     verification: Verification | None = None,
-) -> tuple[memoryview, Header]:
+) -> tuple[memoryview, HeaderFields]:
     """Validate a client's batch. Return the batch to store and its header fields in wire order.
 
     The result is the same buffer, unless the topic requires a different codec. The largest timestamp is corrected in place,
@@ -121,7 +117,7 @@ def validate_client_batch(
     size = len(batch)
     if size < HEADER_SIZE:
         raise invalid_record(f"{size} bytes are too short for a record batch")
-    header = _unpack_header(batch)
+    header = read_header_fields(batch)
     base_offset, length, _, magic, crc, attributes, last_delta, _, _, producer_id, _, sequence, count = header
     if magic != MAGIC or length + LOG_OVERHEAD != size:
         raise _framing_error(batch, length, magic)
@@ -152,10 +148,10 @@ def validate_client_batch(
         except TooLargeError as error:
             raise DeepValidationRequiredError(config) from error
         if corrected is not None:
-            batch, header = corrected, _unpack_header(corrected)
+            batch, header = corrected, read_header_fields(corrected)
     if config.log_append_time:
         set_max_timestamp_and_crc(batch, now_ms)
-        header = _unpack_header(batch)
+        header = read_header_fields(batch)
     if len(batch) > config.segment_bytes:
         raise _too_large(ErrorCode.RECORD_LIST_TOO_LARGE, len(batch), "segment.bytes", config.segment_bytes)
     return batch, header
@@ -242,7 +238,7 @@ def validate_records(batch: memoryview, config: LogConfig, now_ms: int) -> memor
 
 
 def _check_and_correct(
-    batch: memoryview, header: Header, config: LogConfig, now_ms: int, pause: Pause
+    batch: memoryview, header: HeaderFields, config: LogConfig, now_ms: int, pause: Pause
 ) -> memoryview | None:
     """Validate the records. Return the corrected or converted batch, or None if it is unchanged.
 
@@ -252,7 +248,9 @@ def _check_and_correct(
     """
     _, _, _, _, _, attributes, last_delta, base_timestamp, max_timestamp, _, _, _, count = header
     codec = attributes & COMPRESSION_MASK
-    target_codec = None if config.codec == codec else config.codec
+    target_codec = config.codec
+    if target_codec is not None and target_codec == codec:
+        target_codec = None
     if attributes & LOG_APPEND_TIME_FLAG:
         _check_claimed_append_time(max_timestamp, count, config, now_ms)
     max_headers = INLINE_RECORDS
@@ -334,7 +332,9 @@ def _has_invalid_record(scanned: Scanner, config: LogConfig, now_ms: int) -> boo
 def _record_errors(scanner: Scanner, config: LogConfig, now_ms: int, pause: Pause) -> KafkaError:
     """Return the error that lists the records without a key or with an invalid timestamp. There must be at least one."""
     if pause is None and scanner.remaining > MAX_INLINE_RECORDS:
-        raise TooLargeError("this loop is never compiled, so it needs the thread for fewer records")
+        raise TooLargeError(
+            "this loop is much slower than the scanner, so it needs the thread for fewer records"
+        )
     problems: list[tuple[int, str]] = []
     code = ErrorCode.INVALID_RECORD
     indexes: Iterable[int] = range(scanner.remaining)

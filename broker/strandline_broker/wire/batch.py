@@ -26,6 +26,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from crc32c import crc32c
+from librt.strings import read_i8, read_i16_be, read_i32_be, read_i64_be, read_u32_be
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES, Compression, compress, decompress
@@ -50,6 +51,8 @@ LAST_OFFSET_DELTA_OFFSET: Final = 23
 BASE_TIMESTAMP_OFFSET: Final = 27
 MAX_TIMESTAMP_OFFSET: Final = 35
 PRODUCER_ID_OFFSET: Final = 43
+PRODUCER_EPOCH_OFFSET: Final = 51
+BASE_SEQUENCE_OFFSET: Final = 53
 RECORD_COUNT_OFFSET: Final = 57
 HEADER_SIZE: Final = 61
 """Bytes before the records; also the size of an empty batch."""
@@ -74,6 +77,8 @@ MAX_SEQUENCE: Final = 0x7FFFFFFF
 
 HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 """The fields of `BatchHeader`."""
+HeaderFields = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
+"""The fields of `BatchHeader` as a plain tuple, for which compiled code creates no objects."""
 _UINT32: Final = struct.Struct(">I")
 _INT16: Final = struct.Struct(">h")
 _INT32: Final = struct.Struct(">i")
@@ -182,6 +187,28 @@ def read_header(buf: Buffer, pos: int = 0) -> BatchHeader:
         return _new(BatchHeader, _unpack_header(buf, pos))
     except struct.error as error:
         raise DecodeError(f"record batch header at {pos} needs {HEADER_SIZE} bytes") from error
+
+
+def read_header_fields(buf: memoryview, pos: int = 0) -> HeaderFields:
+    """Like `read_header`, for the code that runs for every appended batch."""
+    data = buf[pos : pos + HEADER_SIZE].tobytes()
+    if len(data) < HEADER_SIZE:
+        raise DecodeError(f"record batch header at {pos} needs {HEADER_SIZE} bytes")
+    return (
+        read_i64_be(data, BASE_OFFSET_OFFSET),
+        read_i32_be(data, LENGTH_OFFSET),
+        read_i32_be(data, LEADER_EPOCH_OFFSET),
+        read_i8(data, MAGIC_OFFSET),
+        read_u32_be(data, CRC_OFFSET),
+        read_i16_be(data, ATTRIBUTES_OFFSET),
+        read_i32_be(data, LAST_OFFSET_DELTA_OFFSET),
+        read_i64_be(data, BASE_TIMESTAMP_OFFSET),
+        read_i64_be(data, MAX_TIMESTAMP_OFFSET),
+        read_i64_be(data, PRODUCER_ID_OFFSET),
+        read_i16_be(data, PRODUCER_EPOCH_OFFSET),
+        read_i32_be(data, BASE_SEQUENCE_OFFSET),
+        read_i32_be(data, RECORD_COUNT_OFFSET),
+    )
 
 
 def iter_batches(buf: Buffer, pos: int = 0) -> Iterator[tuple[int, BatchHeader]]:

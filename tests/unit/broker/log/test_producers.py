@@ -178,7 +178,17 @@ def test_a_reader_that_keeps_one_entry_for_each_producer_gets_its_last_batch(ent
     def read_like_older_versions(data):
         return {fields[0]: fields for fields in struct.iter_unpack(">qhiqiqiq", data[10:])}
 
-    last_batches = producers.encode(entry._replace(batches=entry.batches[-1:]) for entry in entries)
+    last_batches = producers.encode(
+        ProducerEntry(
+            entry.producer_id,
+            entry.epoch,
+            entry.batches[-1:],
+            entry.last_timestamp,
+            entry.coordinator_epoch,
+            entry.txn_first_offset,
+        )
+        for entry in entries
+    )
     assert read_like_older_versions(producers.encode(entries)) == read_like_older_versions(last_batches)
 
 
@@ -317,3 +327,16 @@ class TestInTheLog:
         assert entry is not None
         assert entry.last_sequence == 5
         append(log, make_batch(1, producer=(4, 0, 6)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "others"),
+    [
+        (ProducerBatch, (1, 2, 3, 4), (9, 9, 9, 9)),
+        (ProducerEntry, (1, 2, (ProducerBatch(1, 2, 3, 4),), 4, 5, 6), (9, 9, (), 9, 9, 9)),
+    ],
+)
+def test_batches_and_entries_are_equal_only_if_all_fields_are(kind, fields, others) -> None:
+    assert {kind(*fields)} == {kind(*fields)}
+    for position, other in enumerate(others):
+        assert kind(*fields) != kind(*fields[:position], other, *fields[position + 1 :])

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire import batch as b
-from strandline_broker.wire.batch import Record, build_batch, iter_records
+from strandline_broker.wire.batch import Record, build_batch, iter_records, read_header, read_header_fields
 from strandline_broker.wire.compression import Compression
 
 BYTES = st.none() | st.binary(max_size=30)
@@ -226,3 +226,11 @@ def test_lz4_blocks_that_do_not_compress_are_stored() -> None:
     batch = build_batch([Record(value=noise)], compression=Compression.LZ4)
     assert next(iter_records(batch)).value == noise
     assert by_aiokafka(batch)[0].value == noise
+
+
+@pytest.mark.parametrize("first_byte", [0, 64, 128])
+def test_both_readers_of_a_header_agree(first_byte: int) -> None:
+    data = memoryview(bytes(range(first_byte, first_byte + 64)))
+    assert read_header_fields(data, 3) == read_header(data, 3)
+    with pytest.raises(DecodeError, match="at 4 needs 61 bytes"):
+        read_header_fields(data, 4)

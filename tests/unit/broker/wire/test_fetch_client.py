@@ -102,7 +102,7 @@ def test_requests_equal_kio_byte_for_byte_and_our_leader_reads_them(
 @pytest.mark.parametrize("seals", [(), ((b"a" * 16, 1, 30), (b"b" * 16, 2, 40))])
 def test_a_follower_sends_local_starts_and_seal_requests(local_starts: Any, seals: Any) -> None:
     limits = {"max_wait_ms": 0, "min_bytes": 0, "max_bytes": 0, "session_id": 0, "session_epoch": 0}
-    fields: dict[str, Any] = {"topics": [(b"a" * 16, [(1, 0, 0, 0, 0, 0)])], "forgotten": (), **limits}
+    fields: dict[str, Any] = {"topics": [(b"a" * 16, [(1, 0, 0, 0, 0, 0)])], "forgotten": [], **limits}
     body = encode_fetch_request(
         15, replica_id=1, replica_epoch=2, local_starts=local_starts, seals=seals, **fields
     )
@@ -118,8 +118,8 @@ def test_the_default_replica_state_is_omitted() -> None:
         "max_bytes": 0,
         "session_id": 0,
         "session_epoch": 0,
-        "topics": (),
-        "forgotten": (),
+        "topics": [],
+        "forgotten": [],
     }
     without = encode_fetch_request(15, replica_id=-1, replica_epoch=-1, **fields)
     assert without[-1] == 0
