@@ -37,7 +37,7 @@ _HOT_MODULES_BY_PACKAGE: Final = {
     "net": "buffers connection deadline metrics peers tls turns",
     "replica": "copying fetcher follower_session leadership partition repeated_reads throttle tier",
     "seams": "clock disk local_disk local_network network poller scheduler threads",
-    "wire": "apis batch fetch primitives produce",
+    "wire": "apis batch fetch fetch_client primitives produce reader writer",
 }
 HOT_MODULES: Final = tuple(
     f"strandline_broker.{package}.{name}"

@@ -350,13 +350,20 @@ def _start_fetch_response(
 def _write_up_to_records(out: BytesWriter, version: int, row: tuple[Any, ...], records_size: int) -> None:
     """Write the fields of a partition that precede its records."""
     is_flexible = version >= FIRST_FLEXIBLE
-    write_i32_be(out, row[0])  # partition index
-    write_i16_be(out, row[1])  # error code
-    write_i64_be(out, row[2])  # high watermark
-    write_i64_be(out, row[3])  # last stable offset
+    # The compiler inlines a write only if it knows the value's type.
+    index: int = row[0]
+    error_code: int = row[1]
+    high_watermark: int = row[2]
+    last_stable_offset: int = row[3]
+    log_start_offset: int = row[4]
+    aborted: Sequence[tuple[int, int]] | None = row[_ROW_ABORTED]
+    preferred_replica: int = row[6]
+    write_i32_be(out, index)
+    write_i16_be(out, error_code)
+    write_i64_be(out, high_watermark)
+    write_i64_be(out, last_stable_offset)
     if version >= 5:
-        write_i64_be(out, row[4])  # log start offset
-    aborted = row[_ROW_ABORTED]
+        write_i64_be(out, log_start_offset)
     if aborted is None:
         write_length(out, -1, is_flexible)
     else:
@@ -367,5 +374,5 @@ def _write_up_to_records(out: BytesWriter, version: int, row: tuple[Any, ...], r
             if is_flexible:
                 out.append(NO_TAGS)
     if version >= 11:
-        write_i32_be(out, row[6])  # preferred read replica
+        write_i32_be(out, preferred_replica)
     write_length(out, records_size, is_flexible)
