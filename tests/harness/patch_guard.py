@@ -78,7 +78,8 @@ def _definitions() -> dict[str, object]:
     definitions: dict[str, object] = {}
     for module in _hot_modules():
         for name, value in vars(module).items():
-            if callable(value) or name.isupper():
+            # Other callables may change, because mypyc stores a function's local imports in its module.
+            if name.isupper() or (callable(value) and getattr(value, "__module__", None) in HOT_MODULES):
                 definitions[f"{module.__name__}.{name}"] = value
             if isinstance(value, type) and value.__module__ == module.__name__:
                 for member_name, member in vars(value).items():
