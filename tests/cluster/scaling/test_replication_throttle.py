@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import cast
 
 import pytest
 from tests.harness.in_process import now, run, until
 from tests.harness.trio import TOPIC, Trio, limit, trio
 
-from strandline_broker.replica.copying import CopyPace
+from strandline_broker.server.broker import Broker
 from strandline_broker.server.replication import Throttles
 
 RATE = 400_000
@@ -77,17 +76,27 @@ def test_unlisted_replicas_are_not_throttled(tmp_path: Path) -> None:
     run(scenario())
 
 
-class Pace:
-    """A pace that never changes."""
+@pytest.fixture
+def fixed_pace(monkeypatch: pytest.MonkeyPatch) -> list[Broker]:
+    """Return a list for the brokers whose pace stays at `RATE`."""
+    brokers: list[Broker] = []
+    pace_copying = Broker._pace_copying
 
-    rate = float(RATE)
+    async def keep_rate(broker: Broker) -> None:
+        if broker in brokers:
+            pace = broker.replication.copying.pace
+            pace.rate = float(RATE)
+            pace._window_start = None  # so the update begins a window, and evaluates none
+        await pace_copying(broker)
 
-    def update(self, *_: object) -> None:
-        """Ignore the measurements."""
+    monkeypatch.setattr(Broker, "_pace_copying", keep_rate)
+    return brokers
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_without_a_throttle_the_pace_of_either_broker_holds(tmp_path: Path, role: str) -> None:
+def test_without_a_throttle_the_pace_of_either_broker_holds(
+    tmp_path: Path, role: str, fixed_pace: list[Broker]
+) -> None:
     async def scenario() -> None:
         async with trio(tmp_path, replica_fetch_max_bytes="60000") as three:
             await three.made.create_topic(TOPIC, config={"min.insync.replicas": "2"}, replicas=3)
@@ -99,13 +108,13 @@ def test_without_a_throttle_the_pace_of_either_broker_holds(tmp_path: Path, role
 
             again = three.prepare(late)
             if role == "leader":
-                leader.replication.copying.pace = cast("CopyPace", Pace())
+                fixed_pace.append(leader)
                 await until(lambda: leader.replication.copying.leader.rate == RATE)
                 await again.start()
             else:
                 starting = asyncio.ensure_future(again.start())
                 await until(lambda: hasattr(again, "replication"))
-                again.replication.copying.pace = cast("CopyPace", Pace())
+                fixed_pace.append(again)
                 again.replication.copying.follower.set_rate(RATE, again.clock.monotonic())
                 await starting
             began = now()

@@ -42,7 +42,8 @@ def replication() -> Any:
         ),
         keeper=SimpleNamespace(shrinks=6, expansions=7),
         throttles=throttles,
-        copying=copying,
+        # The compiled `rate_of` accepts only real partitions.
+        copying=SimpleNamespace(pace=copying.pace, directions=copying.directions, rate_of=lambda _: None),
         admission=SimpleNamespace(room_for_copies=lambda free_bytes, total_bytes: 19),
     )
 
