@@ -6,6 +6,7 @@ import struct
 from typing import Any
 
 from tests.fuzz.target import Target, split
+from tests.harness.fetch_rows import encode_fetch_response
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.api_versions import decode_api_versions, is_valid_software
@@ -21,7 +22,7 @@ from strandline_broker.wire.batch import (
 )
 from strandline_broker.wire.cold import decode_request, encode_request
 from strandline_broker.wire.compression import Compression, compress, decompress
-from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch import decode_fetch
 from strandline_broker.wire.fetch_client import decode_fetch_response
 from strandline_broker.wire.metadata import decode_metadata
 from strandline_broker.wire.produce import decode_produce

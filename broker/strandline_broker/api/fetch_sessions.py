@@ -23,7 +23,7 @@ fields from the very rows that it encodes. No other module writes those fields.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.topics import MAX_NAME_LENGTH
@@ -32,10 +32,11 @@ from strandline_broker.limits import LimitReached
 from strandline_broker.wire.fetch import (
     FIRST_WITH_TOPIC_IDS,
     SMALL_RESPONSE_BYTES,
+    Row,
     encode_fetch_response,
     encode_small_fetch_response,
 )
-from strandline_broker.wire.fetch_tags import NEVER_COMPACTED, NO_GUARD
+from strandline_broker.wire.fetch_tags import NEVER_COMPACTED, NO_GUARD, RowTags
 
 if TYPE_CHECKING:
     import random
@@ -49,30 +50,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.fetch import FetchRequest
-    from strandline_broker.wire.fetch_tags import CompactionOffsets, TierUpdate
     from strandline_cluster.view import ClusterView
-
-NO_RECORDS: Final = b""
-"""The records of a row that has none. Rows are tested for this very object, with `is`."""
-NO_REPLICA: Final = -1
-"""The preferred read replica of a row that does not redirect the consumer."""
-
-# The positions of a row's optional fields. The last two are Strandline's own, and only followers receive them.
-_ROW_DIVERGING: Final = 8  # where the client's log diverges from the leader's
-_ROW_LEADER: Final = 9  # the id and epoch of the current leader, in an error row
-_ROW_TIER: Final = 11  # the progress of tiered storage (`TierUpdate`)
-_ROW_COMPACTION: Final = 12  # the progress of compaction (`CompactionOffsets`)
-
-Row = tuple[object, ...]
-"""One partition of a response, in the layout of `wire.fetch.encode_fetch_response`.
-
-Every fetch builds rows, so they are plain tuples, and the common fields are read with literal indexes:
-
-    0 partition index    2 high watermark        4 log start offset        6 preferred read replica
-    1 error code         3 last stable offset    5 aborted transactions    7 records
-
-Optional tagged fields follow, at the `_ROW_*` positions.
-"""
 
 FINAL_EPOCH: Final = -1
 INITIAL_EPOCH: Final = 0
@@ -202,24 +180,24 @@ class FetchSession:
         return growth
 
     def record_sent(self, topics: dict[TopicKey, list[Row]]) -> None:
-        """Update the targets' `sent_*` fields from the rows of a response. `Row` explains the indexes.
+        """Update the targets' `sent_*` fields from the rows of a response.
 
         A partition whose row has records moves to the end of the session. The size of a response is limited, so a busy
         partition at the front could otherwise keep the others from ever being served.
         """
         for key, rows in topics.items():
             for row in rows:
-                target = self.targets.get((key, row[0]))  # type: ignore[arg-type]
+                target = self.targets.get((key, row.index))
                 if target is None:
                     continue  # the partition has left the session
-                if row[1]:  # an error row holds no valid offsets, so the next row must have them all
+                if row.error_code:  # an error row holds no valid offsets, so the next row must have them all
                     target.forget_sent()
                     continue
-                target.sent_high_watermark = row[2]  # type: ignore[assignment]
-                target.sent_start_offset = row[4]  # type: ignore[assignment]
-                if len(row) > _ROW_DIVERGING:  # the row has tagged fields
-                    _record_sent_tags(target, row)
-                if row[7] is not NO_RECORDS:
+                target.sent_high_watermark = row.high_watermark
+                target.sent_start_offset = row.log_start_offset
+                if row.tags is not None:
+                    _record_sent_tags(target, row.tags)
+                if row.record_bytes:
                     self.targets.move_to_end(target.name)
 
 
@@ -378,11 +356,8 @@ def encode_rows(
     leaders = set()
     for rows in topics.values():
         for row in rows:
-            if not row[1]:
-                continue  # only a row with an error has a leader hint
-            hint = cast("tuple[int, int] | None", row[_ROW_LEADER])
-            if hint is not None:
-                leader_id, _ = hint
+            if row.tags is not None and row.tags.leader is not None:
+                leader_id, _ = row.tags.leader
                 leaders.add(leader_id)
     endpoints = leader_endpoints(view, connection.listener.name, leaders) if leaders else []
     return encode_fetch_response(
@@ -390,16 +365,16 @@ def encode_rows(
     )
 
 
-def _record_sent_tags(target: FetchTarget, row: Row) -> None:
+def _record_sent_tags(target: FetchTarget, tags: RowTags) -> None:
     """Record the tagged fields of a row without an error. It has either a diverging epoch or the fields for followers."""
-    if row[_ROW_DIVERGING] is not None:
+    if tags.diverging is not None:
         target.forget_sent()  # the client only truncates, so it needs the offsets again afterwards
         return
-    tier = cast("TierUpdate | None", row[_ROW_TIER])
+    tier = tags.tier
     if tier is not None:
         target.sent_tiered_through, target.sent_guard = tier.tiered_through, tier.guard
         target.sent_age_offset = tier.ages[-1].offset if tier.ages else -1
-    compaction = cast("CompactionOffsets | None", row[_ROW_COMPACTION])
+    compaction = tags.compaction
     if compaction is not None:
         target.sent_compaction = compaction
 
@@ -415,17 +390,7 @@ def error_row(
     tier = None
     if error.code is ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE and partition is not None and partition.tier:
         tier = partition.tier.restart_update
-    return (
-        target.index,
-        int(error.code),
-        -1,  # high watermark
-        -1,  # last stable offset
-        start_offset,
-        None,  # aborted transactions
-        NO_REPLICA,
-        NO_RECORDS,
-        None,  # diverging epoch
-        leader,
-        None,  # snapshot
-        tier,
-    )
+    row = Row(target.index, high_watermark=-1, last_stable_offset=-1, log_start_offset=start_offset)
+    row.error_code = int(error.code)
+    row.tags = RowTags(leader=leader, tier=tier)
+    return row

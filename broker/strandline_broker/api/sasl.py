@@ -31,7 +31,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.buffers import Response
 from strandline_broker.net.connection import Pending
@@ -52,21 +52,21 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_HANDSHAKE = int(ApiKey.SASL_HANDSHAKE)
-_API_VERSIONS = int(ApiKey.API_VERSIONS)
-_SASL_API_KEYS = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
-_MAX_API_VERSIONS_VERSION = next(
+_HANDSHAKE: Final = int(ApiKey.SASL_HANDSHAKE)
+_API_VERSIONS: Final = int(ApiKey.API_VERSIONS)
+_SASL_API_KEYS: Final = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
+_MAX_API_VERSIONS_VERSION: Final = next(
     known.max_version for known in KAFKA_RANGES if known.key is ApiKey.API_VERSIONS
 )
-_ANONYMOUS = "User:ANONYMOUS"
+_ANONYMOUS: Final = "User:ANONYMOUS"
 # Time that a client has to read the error response before its connection is closed.
-_DRAIN_TIMEOUT_S = 5.0
+_DRAIN_TIMEOUT_S: Final = 5.0
 
 _Encode = Callable[[TokenResult], bytes | None]
 """Encodes the response to a token, or returns None if the client gets no response."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class SaslSettings:
     """Limits of SASL authentication. Kafka's setting names are in parentheses."""
 

@@ -28,15 +28,16 @@ if TYPE_CHECKING:
     from setuptools import Extension
 
 _HOT_MODULES_BY_PACKAGE: Final = {
-    "api": "dispatch fetch_sessions fetch_watch",
+    "api": "dispatch fetch_sessions fetch_watch sasl",
     "api.handlers": "fetch fetch_replica produce",
     "log": (
-        "append_times boundaries changes cold_reads epochs flusher index_file indexes log producers segment "
-        "transactions validate"
+        "append_times boundaries changes cold_reads compaction_history epochs files flusher index_file indexes log "
+        "producers segment transactions validate"
     ),
     "net": "buffers connection deadline metrics peers tls turns",
     "replica": "copying fetcher follower_session leadership partition repeated_reads throttle tier",
     "seams": "clock disk local_disk local_network network poller scheduler threads",
+    "security": "session",
     "wire": "apis batch fetch fetch_client primitives produce reader writer",
 }
 HOT_MODULES: Final = tuple(

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.log.checkpoints import decode_numbers, encode_numbers
 from strandline_broker.log.names import COMPACTION_HISTORY
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
-NO_SOURCE = (-1, -1)
+NO_SOURCE: Final = (-1, -1)
 """The `source` of a log that has not copied compacted records from a leader."""
 
 

@@ -29,7 +29,7 @@ import sys
 import threading
 from collections import OrderedDict
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.log.cold_reads import ColdReads
 from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
@@ -37,9 +37,9 @@ from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk, File
 
-DEFAULT_MAX_OPEN_FILES = 256
+DEFAULT_MAX_OPEN_FILES: Final = 256
 # Allowance for files that are open briefly: sealed segments until their sync, and small files during replacement.
-_UNSYNCED_FILES = 64
+_UNSYNCED_FILES: Final = 64
 
 
 class Writer(Protocol):

@@ -86,11 +86,14 @@ from strandline_broker.log.validate import validate_client_batch
 from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
+    CONTROL_FLAG,
+    HEADER_SIZE,
     LOG_OVERHEAD,
     MAGIC,
     TRANSACTIONAL_FLAG,
     build_end_txn_marker,
-    iter_batches,
+    read_header,
+    read_header_fields,
     set_max_timestamp_and_crc,
 )
 
@@ -113,7 +116,8 @@ _SMALL_CACHE_FILES: Final = 16
 _MAX_STEPS_TO_ROLL: Final = 512
 """A log with more unfinished steps does not roll, which limits its queue while the disk stalls."""
 # Values for `Staged.duplicate`, named so that the append path can pass them by position.
-_NEW, _DUPLICATE = False, True
+_NEW: Final = False
+_DUPLICATE: Final = True
 # Overwrites the first three fields of a batch: base offset, length and leader epoch. The checksum covers none of them.
 _pack_offsets: Final = struct.Struct(">qii").pack_into
 
@@ -202,6 +206,7 @@ class Log:
         "_config",
         "_dirty_files",
         "_furthest_consumed",
+        "_furthest_consumed_tick",
         "_in_flight",
         "_late_roll",
         "_needs_roll_check",
@@ -254,8 +259,8 @@ class Log:
         self.keeper: RecoveryPointKeeper | None = None
         """Stores the recovery point. `LogManager` sets it after opening the log; without it, nothing is stored."""
         self.watcher = _NO_WATCHER
-        # The highest offset from which a consumer was sent records.
-        self._furthest_consumed = -1
+        # The highest offset from which a consumer was sent records, and the tick at which that first happened.
+        self._furthest_consumed = self._furthest_consumed_tick = -1
         self.cleaning: RunningCleaning | None = None
         self.small_files_lock = threading.Lock()
         """Orders the writes of the leader epochs and the compaction history with each other and with `abandon`."""
@@ -530,11 +535,13 @@ class Log:
         """Record that a consumer is sent the records from `offset` on.
 
         A consumer that receives a damaged batch fetches the same offset again. The watcher is therefore told of every
-        read that does not begin after all earlier ones.
+        read that does not begin after all earlier ones. The exception is a repeat of the newest read within its tick
+        (`log.cold_reads`), which every further consumer group at the log end causes.
         """
+        tick = self.files.cold_reads.tick
         if offset > self._furthest_consumed:
-            self._furthest_consumed = offset
-        else:
+            self._furthest_consumed, self._furthest_consumed_tick = offset, tick
+        elif offset < self._furthest_consumed or tick != self._furthest_consumed_tick:
             self.watcher.read_again(self, offset)
 
     def fail(self, reason: str) -> None:
@@ -709,10 +716,19 @@ class Log:
     def _stage_follower(self, batches: memoryview, leader_epoch: int, gaps_below: int) -> None:
         """Check and stage a leader's batches, and record their epochs and producers. The caller rolls back on an error."""
         roll_timestamp = self.active.roll_timestamp
-        for position, header in iter_batches(batches):
-            base_offset, length, epoch, magic, crc, _, delta, _, timestamp, producer_id, _, _, _ = header
+        position, end = 0, len(batches)
+        while position + HEADER_SIZE <= end:
+            header = read_header_fields(batches, position)
+            base_offset, length, epoch, magic, crc, attributes, delta, _, timestamp, producer_id, _, _, _ = (
+                header
+            )
             size = length + LOG_OVERHEAD
-            batch = batches[position : position + size]
+            if size < HEADER_SIZE:
+                raise DecodeError(f"record batch at {position} has length {length}")
+            if position + size > end:
+                return
+            batch = batches if size == end else batches[position : position + size]
+            position += size
             if magic != MAGIC or delta < 0 or crc != crc32c(batch[ATTRIBUTES_OFFSET:]):
                 raise DecodeError(f"corrupt batch at offset {base_offset}")
             if base_offset < self._next_offset:
@@ -731,8 +747,8 @@ class Log:
                 if epoch > self.epochs.latest_epoch:
                     self.epochs.assign(epoch, base_offset)
             if producer_id >= 0:
-                if header.is_control:
-                    note_control_batch(self.producers, header, batch)
+                if attributes & CONTROL_FLAG:
+                    note_control_batch(self.producers, read_header(batch), batch)
                 else:
                     self.producers.note_header(header)
             if timestamp > roll_timestamp:

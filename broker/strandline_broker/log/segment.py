@@ -25,7 +25,7 @@ import logging
 import struct
 import threading
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final
@@ -620,12 +620,12 @@ class Segment:
 
     # -- writing ---------------------------------------------------------------------------------------------
 
-    def append(self, batches: Sequence[Batch], byte_count: int) -> None:
+    def append(self, batches: list[Batch], byte_count: int) -> None:
         """Write and index batches with a total size of `byte_count`, using one system call.
 
         Raises DiskError after restoring the file, or `TornAppend` if the file could not be restored.
         """
-        file = self._file or self._hold_for_appends()
+        file = self._file if self._file is not None else self._hold_for_appends()
         position = self.size
         if position + byte_count >= self._allocate_at:
             self._allocate(file, position + byte_count)

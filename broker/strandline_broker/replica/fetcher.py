@@ -78,6 +78,7 @@ TruncationGuard: TypeAlias = "Callable[[Partition, int, int], bool]"
 It returns whether the follower may give up those committed records.
 """
 FETCH_VERSION: Final = 17
+_FETCH: Final = int(ApiKey.FETCH)
 _FIRST_DELAY_S: Final = 0.01
 """The first delay of a partition after a condition that usually passes quickly, such as stale metadata."""
 _SLOW_SYNC_S: Final = 0.1
@@ -442,10 +443,11 @@ class LeaderFetcher:
                 connection = await self._connect(self.leader_id)
                 self._counters.connections += 1
                 self._session.reset()
+                await self._round(connection)
+                backoff.reset()
+                self._failure_logged = False
                 while True:
                     await self._round(connection)
-                    backoff.reset()
-                    self._failure_logged = False
             except (PeerError, DecodeError) as error:
                 level = logging.DEBUG if self._failure_logged else logging.WARNING
                 self._failure_logged = True
@@ -504,7 +506,7 @@ class LeaderFetcher:
         if len(self._followed) == len(self._delayed):
             await self._pause(wait_ms / 1000)  # every partition is delayed, so there is nothing to fetch
             return
-        session_id, session_epoch, topics, forgotten = self._session.request(entries, self._dropped)
+        session_fields = self._session.request(entries, self._dropped)
         # The request now covers all changes, except for the entries that a thread is still about to change.
         self._changed = dict.fromkeys(self._awaiting_disk) if self._awaiting_disk else {}
         self._dropped.clear()
@@ -516,15 +518,15 @@ class LeaderFetcher:
             max_wait_ms=wait_ms,
             min_bytes=settings.min_bytes,
             max_bytes=settings.response_max_bytes,
-            session_id=session_id,
-            session_epoch=session_epoch,
-            topics=topics,
-            forgotten=forgotten,
+            session_id=session_fields.session_id,
+            session_epoch=session_fields.session_epoch,
+            topics=session_fields.topics,
+            forgotten=session_fields.forgotten,
             local_starts=self._take_local_starts() if self._holding else (),
             seals=self._take_seals() if self._seals else (),
         )
         sent_at = self._clock.monotonic()
-        response_body = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)
+        response_body = await connection.request(_FETCH, FETCH_VERSION, body)
         response = decode_fetch_response(response_body, FETCH_VERSION)
         if response.error_code:
             code = ErrorCode(response.error_code)
@@ -727,7 +729,7 @@ class LeaderFetcher:
         if has_only_offsets and partition.log_start_offset == followed.reported_log_start:
             is_learned = partition.learn_high_watermark(row.high_watermark, row.log_start_offset)
             if is_learned:
-                followed.backoff.reset()
+                followed.reset_backoff()
                 return  # the fetch entry is unchanged
         self._changed[key] = None
         if row.error_code:
@@ -753,7 +755,7 @@ class LeaderFetcher:
             self._retry_later(followed)
             return
         del self._unapplied[key]
-        followed.backoff.reset()
+        followed.reset_backoff()
         self._delay_if_throttled(followed)
 
     def _apply_row(self, followed: _Followed, row: FetchedPartition, sent_at: float) -> bool:
@@ -771,7 +773,7 @@ class LeaderFetcher:
                 return False
             learn_compaction(partition.log, row.compaction, followed.epoch)
             if partition.log.changes.blocks_appends:  # the compaction offsets must be durable first
-                self._delay(followed, followed.backoff.next_s())
+                self._delay(followed, followed.next_backoff_s())
                 return False
         if row.tier is not None:
             self._learn_tier(followed, row.tier, sent_at)
@@ -865,7 +867,7 @@ class LeaderFetcher:
         partition = followed.partition
         if code in _STALE_METADATA_ERRORS:
             logger.debug("%r: broker %d responded with %s", partition, self.leader_id, code.name)
-            self._delay(followed, followed.backoff.next_s())
+            self._delay(followed, followed.next_backoff_s())
             return
         if code is ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE and row.tier is not None:
             self._handle_moved_to_tier(followed, row, row.tier)
@@ -926,7 +928,7 @@ class LeaderFetcher:
             self._start_over(followed, log_start, log_start, None)
         else:
             # The leader has not loaded the manifest yet.
-            self._delay(followed, followed.backoff.next_s())
+            self._delay(followed, followed.next_backoff_s())
 
     def _start_over(self, followed: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
         """Restart a tiered log at `offset`, and resume fetching it."""
@@ -944,7 +946,7 @@ class LeaderFetcher:
             logger.error("%r: %s", partition, error)
             self._retry_later(followed)
             return
-        followed.backoff.reset()
+        followed.reset_backoff()
         followed.delayed_until = 0.0
         self._changed[followed.key] = None
         self._wake.set()
@@ -960,8 +962,9 @@ class _Followed:
     """One partition that is followed in one epoch."""
 
     __slots__ = (
+        "_backoff",
+        "_is_backing_off",
         "awaits_room",
-        "backoff",
         "delayed_until",
         "epoch",
         "key",
@@ -976,7 +979,8 @@ class _Followed:
         self.partition = partition
         self.key: FetchKey = (partition.topic_id, partition.index)
         self.epoch = epoch
-        self.backoff = backoff
+        self._backoff = backoff
+        self._is_backing_off = False
         self.delayed_until = 0.0
         """The loop time at which the current delay ends. It is infinite if only an event ends the delay."""
         self.awaits_room = False
@@ -993,6 +997,17 @@ class _Followed:
         """
         self.min_fetch_offset = 0
         """The lowest offset to fetch. It is 0 unless `LeaderFetcher._restart_at_first_batch` has moved the log back."""
+
+    def next_backoff_s(self) -> float:
+        """Return the delay after a failure, which grows until `reset_backoff` is called."""
+        self._is_backing_off = True
+        return self._backoff.next_s()
+
+    def reset_backoff(self) -> None:
+        """Record a success. Every row does so, and nearly always finds nothing to reset."""
+        if self._is_backing_off:
+            self._is_backing_off = False
+            self._backoff.reset()
 
 
 def _may_lack_marker(partition: Partition, leader_log_start: int) -> bool:

@@ -12,10 +12,10 @@ If the leader does not create a session, every request is a full request. Source
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
     from strandline_broker.wire.fetch import FetchPartition
 
@@ -68,9 +68,7 @@ class FollowerSession:
         if key in self._sent:
             self._sent[key] = None
 
-    def request(
-        self, changed: Mapping[FetchKey, FetchPartition], dropped: Iterable[FetchKey]
-    ) -> SessionRequest:
+    def request(self, changed: dict[FetchKey, FetchPartition], dropped: Iterable[FetchKey]) -> SessionRequest:
         """Return the session's fields for the next request, and remember its entries as sent.
 
         `changed` has the entries that may have changed. Those that equal the last entry sent are left out. `dropped` names
@@ -92,7 +90,7 @@ class FollowerSession:
             if sent.get(key) != entry:
                 sent[key] = entry
                 updated.setdefault(key[0], []).append(entry)
-        return SessionRequest(self._id, self._epoch, [*updated.items()], [*forgotten.items()])
+        return SessionRequest(self._id, self._epoch, list(updated.items()), list(forgotten.items()))
 
     def advance(self, session_id: int) -> None:
         """Advance the session after a successful response. `session_id` is 0 if the leader keeps no session."""
@@ -109,18 +107,28 @@ class FollowerSession:
             self._epoch = 1 if self._epoch == _MAX_EPOCH else self._epoch + 1
 
 
-class SessionRequest(NamedTuple):
+@final
+class SessionRequest:
     """The fields of a Fetch request that depend on the session."""
 
-    session_id: int
-    session_epoch: int
-    topics: list[tuple[bytes, list[FetchPartition]]]
-    """The entries to send, grouped by topic id."""
-    forgotten: list[tuple[bytes, list[int]]]
-    """The indexes of the partitions to remove from the session, grouped by topic id."""
+    __slots__ = ("forgotten", "session_epoch", "session_id", "topics")
+
+    def __init__(
+        self,
+        session_id: int,
+        session_epoch: int,
+        topics: list[tuple[bytes, list[FetchPartition]]],
+        forgotten: list[tuple[bytes, list[int]]],
+    ) -> None:
+        self.session_id = session_id
+        self.session_epoch = session_epoch
+        self.topics = topics
+        """The entries to send, grouped by topic id."""
+        self.forgotten = forgotten
+        """The indexes of the partitions to remove from the session, grouped by topic id."""
 
 
-def _by_topic(entries: Mapping[FetchKey, FetchPartition]) -> list[tuple[bytes, list[FetchPartition]]]:
+def _by_topic(entries: dict[FetchKey, FetchPartition]) -> list[tuple[bytes, list[FetchPartition]]]:
     topics: dict[bytes, list[FetchPartition]] = {}
     for (topic_id, _), entry in entries.items():
         topics.setdefault(topic_id, []).append(entry)

@@ -109,7 +109,7 @@ class Alignment(Enum):
     """
 
 
-_ALIGNING_LOG: Final = Alignment.LOG
+_ALIGNING_LOG: Final[Alignment] = Alignment.LOG
 """An alias for the hot paths, because Python 3.11 looks up enum members slowly."""
 
 
@@ -704,7 +704,7 @@ class Partition:
             else:
                 self._until_synced.append(entry)
         if self.replica_waiters:
-            for follower, key in tuple(self.replica_waiters.items()):
+            for follower, key in self.replica_waiters.items():
                 follower.data_arrived(key)
         if fsync:
             return self.log.end_offset > durable_end
@@ -862,7 +862,7 @@ class Partition:
         """
         assert not self.is_leader, "only followers append replicated batches"
         self.log.now_ms = now_ms
-        if self.tier is not None:
+        if self.tier is not None and self.log.end_offset <= self.log.append_times.newest_offset:
             seal_with_leader(self.log, now_ms)
         gaps_below = self.log.compaction.offsets.compacted_below if knows_gaps else LONG_MAX
         self.log.append_follower(records, self.leader_epoch, gaps_below)
@@ -1283,7 +1283,7 @@ class Partition:
 
     def _notify_followers(self) -> None:
         """Notify follower fetches and DeleteRecords requests that an offset has changed."""
-        for follower, key in tuple(self.replica_waiters.items()):
+        for follower, key in self.replica_waiters.items():
             follower.high_watermark_moved(key)
         if self._delete_records_waiters:
             self._wake_delete_records()
@@ -1302,7 +1302,7 @@ class Partition:
     def _wake_fetches(self, byte_count: int) -> None:
         for waiter in (*self.fetch_waiters, *self.stable_waiters):
             waiter.data_arrived(byte_count)
-        for follower, key in tuple(self.replica_waiters.items()):
+        for follower, key in self.replica_waiters.items():
             follower.data_arrived(key)
         self._wake_delete_records()
 
@@ -1417,7 +1417,10 @@ class FetchWaiter(Protocol):
 
 
 class ReplicaWaiter(Protocol):
-    """A follower's fetch that waits for data. It registers with each partition under a `key`."""
+    """A follower's fetch that waits for data. It registers with each partition under a `key`.
+
+    The partition calls these methods while it iterates over its waiters, so they must not add or remove one.
+    """
 
     def data_arrived(self, key: tuple[str | bytes, int]) -> None:
         """Handle an append to the partition, or a change of its role."""

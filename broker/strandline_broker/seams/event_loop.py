@@ -74,6 +74,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
             call_at=scheduler.call_at,
             call_later=scheduler.call_later,
             create_future=partial(asyncio.Future, loop=self),
+            get_debug=scheduler.get_debug,
             _run_once=scheduler.run_pass,
         )
         super().__init__(selector)

@@ -225,6 +225,10 @@ class Scheduler:
         if self._is_closed:
             raise RuntimeError("Event loop is closed")
 
+    def get_debug(self) -> bool:
+        """Return False, because these calls have no debug mode. Every new future queries this."""
+        return False
+
     def reset_wakeup(self) -> None:
         """Consume the wakeups of `call_soon_threadsafe`."""
         os.read(self._wakeup_fd, len(_WAKEUP))

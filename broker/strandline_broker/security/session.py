@@ -28,7 +28,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.exchange import (
@@ -47,9 +47,9 @@ if TYPE_CHECKING:
     from strandline_broker.security.oauth import Verifier
     from strandline_broker.security.users import Users
 
-_REAUTHENTICATION_INTERVAL_S = 1.0
+_REAUTHENTICATION_INTERVAL_S: Final = 1.0
 """The minimum time between two re-authentications of a connection."""
-_MAX_REPORTED_LIFETIME_S = 1 << 30
+_MAX_REPORTED_LIFETIME_S: Final = 1 << 30
 """About 34 years, which fits into 64 bits even if a client converts it to nanoseconds."""
 
 
@@ -63,7 +63,7 @@ class SessionState(Enum):
     FAILED = auto()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class HandshakeResult:
     """The response to a SaslHandshake."""
 
@@ -73,7 +73,7 @@ class HandshakeResult:
     """The reason to close the connection, or None to keep it open."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TokenResult:
     """The response to a token."""
 

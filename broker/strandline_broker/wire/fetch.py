@@ -6,8 +6,8 @@ Fetch is on the hot path, so this codec for versions 4 to 18 is hand-written. It
     request:   limits, session, [topic, [partition, offset, ...]], [topic, [forgotten partition]], rack
     response:  throttle time, error code, session id, [topic, [partition, error code, offsets, records]]
 
-An outgoing response is a list of parts that alternates between encoded fields and records. Records may be any object with
-a length, such as a file range for sendfile. Only a small response is one buffer, into which its records are copied.
+An outgoing response is a list of parts that alternates between encoded fields and records. Records may be a file range,
+for sendfile. Only a small response is one buffer, into which its records are copied.
 
 Versions: 5 adds the log start offset, 7 fetch sessions (KIP-227), 9 the leader epoch, 11 the rack (KIP-392), 12 is flexible
 and reports divergence (KIP-595), 13 carries topic ids (KIP-516), 15 moves the replica id into a tagged field (KIP-903), 16
@@ -19,7 +19,7 @@ Source: Apache Kafka, `FetchRequest.json`, `FetchResponse.json`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, final
+from typing import Final, final
 
 from librt.strings import (
     BytesWriter,
@@ -30,6 +30,7 @@ from librt.strings import (
     write_i32_be,
     write_i64_be,
 )
+from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.seams.disk import FileSlice
@@ -37,6 +38,7 @@ from strandline_broker.wire.fetch_tags import (
     SEAL_TAG,
     TIER_TAG,
     LocalStart,
+    RowTags,
     SealRequest,
     encode_partition_tags,
     read_partition_offsets,
@@ -76,10 +78,10 @@ _ONLY_REPLICA_STATE: Final = bytes((1, REPLICA_STATE_TAG, REPLICA_STATE_BYTES))
 """How a follower's tagged fields usually begin: their count, then the tag and the size of the only field."""
 _CLUSTER_ID_TAG: Final = 0
 
-# Positions in a partition of a response. See `encode_fetch_response`.
-_ROW_ABORTED: Final = 5
-_ROW_RECORDS: Final = 7
-_ROW_FIRST_TAG: Final = 8
+NO_RECORDS: Final = b""
+"""The records of a row that has none."""
+NO_REPLICA: Final = -1
+"""The preferred read replica of a row that does not redirect the consumer."""
 
 
 @final
@@ -127,6 +129,45 @@ class FetchRequest:
         self.rack_id = ""
         self.local_starts: tuple[LocalStart, ...] = ()
         self.seals: tuple[SealRequest, ...] = ()
+
+
+@final
+@mypyc_attr(acyclic=True)
+class Row:
+    """One partition of a response. The caller sets the rarer fields after creating the row."""
+
+    __slots__ = (
+        "aborted",
+        "error_code",
+        "high_watermark",
+        "index",
+        "last_stable_offset",
+        "log_start_offset",
+        "preferred_replica",
+        "record_bytes",
+        "records",
+        "tags",
+    )
+
+    def __init__(
+        self,
+        index: int,
+        high_watermark: int,
+        last_stable_offset: int,
+        log_start_offset: int,
+        records: Part = NO_RECORDS,
+    ) -> None:
+        self.index = index
+        self.error_code = 0
+        self.high_watermark = high_watermark
+        self.last_stable_offset = last_stable_offset
+        self.log_start_offset = log_start_offset
+        self.records: Final = records
+        self.record_bytes: Final = records.length if isinstance(records, FileSlice) else len(records)
+        self.aborted: list[tuple[int, int]] | None = None
+        """For `read_committed`, the (producer id, first offset) of each aborted transaction among the records."""
+        self.preferred_replica = NO_REPLICA
+        self.tags: RowTags | None = None
 
 
 def decode_fetch(frame: memoryview, body_offset: int, version: int) -> FetchRequest:
@@ -213,9 +254,8 @@ def _read_request_tags(reader: Reader, version: int, request: FetchRequest) -> N
     else:
         tags = reader.read_tags()
         if _CLUSTER_ID_TAG in tags:
-            read_compact_nullable_string(
-                tags[_CLUSTER_ID_TAG], 0
-            )  # must be valid, although only KRaft uses it
+            # The field must be valid, although only KRaft uses it.
+            read_compact_nullable_string(tags[_CLUSTER_ID_TAG], 0)
         if not has_replica_state or REPLICA_STATE_TAG not in tags:
             return
         state = bytes(tags[REPLICA_STATE_TAG][:12])
@@ -231,28 +271,13 @@ def encode_fetch_response(
     correlation_id: int,
     error_code: int,
     session_id: int,
-    topics: Sequence[tuple[TopicKey, Sequence[tuple[Any, ...]]]],
+    topics: Sequence[tuple[TopicKey, Sequence[Row]]],
     throttle_time_ms: int = 0,
     node_endpoints: Sequence[NodeEndpoint] = (),
 ) -> list[Part]:
     """Encode a whole response frame as parts in sending order. The first part begins with the length prefix.
 
-    `topics` pairs each topic with its partitions. A partition is a tuple of eight values, which up to five more may
-    follow. The optional values become tagged fields, and each may be None.
-
-    | position | value |
-    |---|---|
-    | 0, 1 | partition index, error code |
-    | 2, 3, 4 | high watermark, last stable offset, log start offset |
-    | 5 | the aborted transactions as (producer id, first offset) pairs, or None |
-    | 6 | the preferred read replica, or -1 |
-    | 7 | the records, or None |
-    | 8 | the (epoch, end offset) at which the follower's log diverges |
-    | 9 | the current (leader id, leader epoch) |
-    | 10 | a snapshot's (end offset, epoch) |
-    | 11, 12 | `TierUpdate`, `CompactionOffsets` |
-
-    As in Kafka, records that are None are sent as empty, never as null. Empty records get no part of their own.
+    `topics` pairs each topic with its partitions. Empty records get no part of their own.
     """
     is_flexible = version >= FIRST_FLEXIBLE
     # The first part has the length of the whole frame, so it is finished last. `out` is the part being written.
@@ -268,18 +293,16 @@ def encode_fetch_response(
                 write_topic_name(out, key, is_flexible)
             write_length(out, len(rows), is_flexible)
             for row in rows:
-                records = row[_ROW_RECORDS]
-                records_size = 0 if records is None else len(records)
-                _write_up_to_records(out, version, row, records_size)
-                if records_size:
+                _write_up_to_records(out, version, row)
+                if row.record_bytes:
                     if out is not first:
                         parts.append(out.getvalue())
                         later_bytes += len(out)
-                    parts.append(records)
-                    later_bytes += records_size
+                    parts.append(row.records)
+                    later_bytes += row.record_bytes
                     out = BytesWriter()
                 if is_flexible:
-                    out.write(encode_partition_tags(row) if len(row) > _ROW_FIRST_TAG else b"\x00")
+                    out.write(b"\x00" if row.tags is None else encode_partition_tags(row.tags))
             if is_flexible:
                 out.append(NO_TAGS)
         if node_endpoints and version >= 16:
@@ -296,7 +319,7 @@ def encode_fetch_response(
 
 
 def encode_small_fetch_response(
-    correlation_id: int, session_id: int, topics: dict[TopicKey, list[tuple[Any, ...]]]
+    correlation_id: int, session_id: int, topics: dict[TopicKey, list[Row]]
 ) -> bytes | None:
     """Encode a small, successful response of version 13 or later as one buffer, which can be sent with a single write.
 
@@ -314,12 +337,12 @@ def encode_small_fetch_response(
             write_topic_id(out, topic_id)
             write_length(out, len(rows))
             for row in rows:
-                if len(row) > _ROW_FIRST_TAG or row[_ROW_ABORTED]:
+                if row.tags is not None or row.aborted:
                     return None
-                data = _read_small_records(row[_ROW_RECORDS])
+                data = _read_small_records(row.records)
                 if data is None:
                     return None
-                _write_up_to_records(out, version, row, len(data))
+                _write_up_to_records(out, version, row)
                 out.write(data)
                 out.append(NO_TAGS)
             out.append(NO_TAGS)
@@ -329,7 +352,7 @@ def encode_small_fetch_response(
     return finish_response(out)
 
 
-def _read_small_records(records: object) -> bytes | None:
+def _read_small_records(records: Part) -> bytes | None:
     """Return the bytes of a readable file range or of empty records, and None for any other records."""
     if isinstance(records, FileSlice):
         return records.data or records.try_read()
@@ -347,23 +370,16 @@ def _start_fetch_response(
     return out
 
 
-def _write_up_to_records(out: BytesWriter, version: int, row: tuple[Any, ...], records_size: int) -> None:
+def _write_up_to_records(out: BytesWriter, version: int, row: Row) -> None:
     """Write the fields of a partition that precede its records."""
     is_flexible = version >= FIRST_FLEXIBLE
-    # The compiler inlines a write only if it knows the value's type.
-    index: int = row[0]
-    error_code: int = row[1]
-    high_watermark: int = row[2]
-    last_stable_offset: int = row[3]
-    log_start_offset: int = row[4]
-    aborted: Sequence[tuple[int, int]] | None = row[_ROW_ABORTED]
-    preferred_replica: int = row[6]
-    write_i32_be(out, index)
-    write_i16_be(out, error_code)
-    write_i64_be(out, high_watermark)
-    write_i64_be(out, last_stable_offset)
+    aborted = row.aborted
+    write_i32_be(out, row.index)
+    write_i16_be(out, row.error_code)
+    write_i64_be(out, row.high_watermark)
+    write_i64_be(out, row.last_stable_offset)
     if version >= 5:
-        write_i64_be(out, log_start_offset)
+        write_i64_be(out, row.log_start_offset)
     if aborted is None:
         write_length(out, -1, is_flexible)
     else:
@@ -374,5 +390,5 @@ def _write_up_to_records(out: BytesWriter, version: int, row: tuple[Any, ...], r
             if is_flexible:
                 out.append(NO_TAGS)
     if version >= 11:
-        write_i32_be(out, preferred_replica)
-    write_length(out, records_size, is_flexible)
+        write_i32_be(out, row.preferred_replica)
+    write_length(out, row.record_bytes, is_flexible)

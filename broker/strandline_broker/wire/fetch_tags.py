@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.primitives import (
@@ -50,7 +50,7 @@ _SNAPSHOT_TAG: Final = 2
 _ENCODED_TIER_TAG: Final = encode_uvarint(TIER_TAG)
 _ENCODED_COMPACTION_TAG: Final = encode_uvarint(COMPACTION_TAG)
 _COMPACTION: Final = struct.Struct(">qqq")
-_NO_DETAILS: Final[tuple[Any, ...]] = (None, None, None, None, None)
+
 """Pads the five optional values at the end of a partition's tuple. See `wire.fetch.encode_fetch_response`."""
 _pack_diverging: Final = struct.Struct(">BBiqB").pack
 _pack_leader: Final = struct.Struct(">BBiiB").pack
@@ -149,10 +149,22 @@ def read_partition_offsets(field: Buffer) -> tuple[tuple[bytes, int, int], ...]:
     return tuple(_PARTITION_OFFSET.iter_unpack(field[: MAX_LOCAL_STARTS * _PARTITION_OFFSET.size]))
 
 
-def encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
+class RowTags(NamedTuple):
+    """The tagged fields of a partition in a response. Only followers receive the last two, which are Strandline's own."""
+
+    diverging: tuple[int, int] | None = None
+    """The epoch and end offset at which the client's log diverges from the leader's."""
+    leader: tuple[int, int] | None = None
+    """The id and epoch of the current leader, with an error."""
+    snapshot: tuple[int, int] | None = None
+    """The end offset and epoch of a snapshot, which only KRaft sends."""
+    tier: TierUpdate | None = None
+    compaction: CompactionOffsets | None = None
+
+
+def encode_partition_tags(tags: RowTags) -> bytes:
     """Encode the tagged fields of a partition, omitting those that equal the schema's default."""
-    details = partition[8:]
-    diverging, leader, snapshot, tier, compaction = details + _NO_DETAILS[len(details) :]  # pad with None
+    diverging, leader, snapshot, tier, compaction = tags
     parts = []
     # 13 and 9 are the sizes of the fields. Each includes the final 0, which is the field's own empty block of tagged
     # fields.

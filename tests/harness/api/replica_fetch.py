@@ -98,7 +98,6 @@ class Replicas:
 
     def find_for_broker(self, key: str | bytes, index: int) -> Partition | None:
         assert key == TOPIC_ID
-        self.looked_at.append(index)
         return self.partitions.get(index)
 
     def note_follower_log(self, *report: object) -> None:
@@ -129,6 +128,14 @@ class Limit:
         """Do nothing, because this throttle keeps no statistics."""
 
 
+class _RecordingHandler(ReplicaFetchHandler):
+    """Records which partitions are scanned."""
+
+    def _find_and_watch(self, feed, target):
+        self._replicas.looked_at.append(target.index)
+        return super()._find_and_watch(feed, target)
+
+
 class Leader:
     """Broker 0, which leads `count` partitions. Broker 1 replicates all of them, and is in their ISRs if `in_sync`."""
 
@@ -149,7 +156,7 @@ class Leader:
         self._disk = SimDisk()
         for index in range(count):
             self.open(index)
-        self.handler = ReplicaFetchHandler(
+        self.handler = _RecordingHandler(
             cast("Any", self.replicas),
             cast("Any", SimpleNamespace(leases={})),
             FetchSessionCache(random.Random(1), slots=slots),

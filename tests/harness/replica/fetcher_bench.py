@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.fetch_rows import encode_fetch_response
 from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.errors import ErrorCode
@@ -17,7 +18,7 @@ from strandline_broker.replica.fetcher import FETCH_VERSION, FetchSettings, Lead
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_broker.wire.fetch import FetchRequest, decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch import FetchRequest, decode_fetch
 from strandline_cluster.model import ReplicaRef
 
 NOW_MS = 1_700_000_000_000

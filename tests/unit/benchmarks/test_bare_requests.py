@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from benchmarks import fetch_client, requests
 from benchmarks.raw_client import RequestFailedError
+from tests.harness.fetch_rows import encode_fetch_response
 
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch import decode_fetch
 
 FETCH_V = 11
 

@@ -44,21 +44,19 @@ With isolation level 1 (read committed), a client receives and waits for records
 response lists the aborted transactions that overlap the records, and the client filters them out.
 
 `FetchHandler.handle` and `_read` run for every fetch and every target, so they inline the common case instead of calling
-helpers. For the same reason, a row is a plain tuple:
-
-    (index, error code, high watermark, last stable offset, log start, aborted transactions, preferred replica, records)
+helpers.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
 from strandline_broker.api.error_causes import ErrorCounts
 from strandline_broker.api.fetch_resets import FetchResets
-from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
+from strandline_broker.api.fetch_sessions import encode_rows, error_row
 from strandline_broker.api.fetch_watch import READ_COMMITTED, FetchWatch
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -69,11 +67,12 @@ from strandline_broker.replica.partition import FetchWaiter
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
-from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch import NO_RECORDS, Row, decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch_tags import RowTags
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Collection, Mapping, Sized
+    from collections.abc import Collection, Mapping
 
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
@@ -92,9 +91,6 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 _NO_ERRORS: Final[Mapping[TopicKey, KafkaError]] = {}
-# Positions in a `Row`: the log start offset, and the records.
-_ROW_LOG_START: Final = 4
-_ROW_RECORDS: Final = 7
 _FIRST_WITH_RACK: Final = 11
 """The first version in which a consumer may read from a follower."""
 _MAX_DISK_WAIT_S: Final = float(OVERDUE_TICKS)
@@ -317,9 +313,9 @@ class FetchHandler:
             # `_read` has counted these records as sent.
             for key, rows in topics.items():
                 for row in rows:
-                    partition = self._replicas.find(key, cast("int", row[0]))
+                    partition = self._replicas.find(key, row.index)
                     if partition is not None:
-                        partition.bytes_out -= len(cast("Sized", row[_ROW_RECORDS]))
+                        partition.bytes_out -= row.record_bytes
             topics, byte_count = {}, 0
             if session is not None and request.session_epoch <= 0:
                 # Clients repeat a throttled full fetch and expect no session from it.
@@ -588,9 +584,9 @@ class FetchHandler:
                 if is_at_end and offset >= local_start:
                     watch.mark_idle(target, partition)
                 continue
-            topics.setdefault(target.key, []).append(
-                (target.index, 0, high_watermark, partition.last_stable_offset, start_offset, aborted, NO_REPLICA, records)
-            )  # fmt: skip
+            row = Row(target.index, high_watermark, partition.last_stable_offset, start_offset, records)
+            row.aborted = aborted
+            topics.setdefault(target.key, []).append(row)
         return topics, byte_count, must_respond
 
     def _redirection(self, partition: Partition, target: FetchTarget, rack: str, version: int) -> Row | None:
@@ -628,9 +624,9 @@ class FetchHandler:
         if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE or partition is None:
             return row
         self._resets.note_out_of_range(connection, target, partition, self._clock.monotonic())
-        if partition.tier is None:
-            return row
-        return (*row[:_ROW_LOG_START], partition.tier.readable_from, *row[_ROW_LOG_START + 1 :])
+        if partition.tier is not None:
+            row.log_start_offset = partition.tier.readable_from
+        return row
 
     def _records(
         self,
@@ -801,16 +797,17 @@ def _batches_below(records: bytes | memoryview, end_offset: int) -> memoryview:
 
 def _redirect_row(partition: Partition, target: FetchTarget, replica: int) -> Row:
     """Return the row that redirects a consumer to a preferred read replica (KIP-392)."""
-    high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
-    return (
-        target.index, 0, high_watermark, stable_offset, partition.log_start_offset, None, replica, NO_RECORDS
-    )  # fmt: skip
+    row = Row(
+        target.index, partition.high_watermark, partition.last_stable_offset, partition.log_start_offset
+    )
+    row.preferred_replica = replica
+    return row
 
 
 def _diverging_row(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
     """Return the row that tells a consumer where its position diverges from this log (KIP-595)."""
-    high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
-    return (
-        target.index, 0, high_watermark, stable_offset, partition.log_start_offset, None, NO_REPLICA, NO_RECORDS,
-        diverging, None, None,
-    )  # fmt: skip
+    row = Row(
+        target.index, partition.high_watermark, partition.last_stable_offset, partition.log_start_offset
+    )
+    row.tags = RowTags(diverging=diverging)
+    return row

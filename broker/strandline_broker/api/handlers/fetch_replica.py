@@ -32,9 +32,9 @@ follower was last caught up. A feed has at most one entry per partition of its s
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
+from strandline_broker.api.fetch_sessions import encode_rows, error_row
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cold_reads import MAX_LOADS_PER_FETCH, ColdRead
 from strandline_broker.net.connection import Pending
@@ -42,7 +42,8 @@ from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.compaction import note_catching_up
 from strandline_broker.replica.old_logs import LogPosition
 from strandline_broker.replica.partition import ReplicaWaiter
-from strandline_broker.wire.fetch import encode_fetch_response
+from strandline_broker.wire.fetch import NO_RECORDS, Row, encode_fetch_response
+from strandline_broker.wire.fetch_tags import RowTags
 from strandline_cluster.model import ReplicaRef
 
 if TYPE_CHECKING:
@@ -375,7 +376,7 @@ class ReplicaFetchHandler:
         # partitions are noted for the eventual response.
         for topic, rows in result.topics.items():
             for row in rows:
-                feed.moved[topic, cast("int", row[0])] = None
+                feed.moved[topic, row.index] = None
         operation = feed.parked = ReplicaFetchOperation(
             self, connection, feed, header, request, session, targets
         )
@@ -481,9 +482,7 @@ class ReplicaFetchHandler:
         joining = []
         for target in targets:
             key = target.name
-            partition = self._replicas.find_for_broker(target.key, target.index)
-            if feed.watched.get(key) is not partition:
-                feed.watch(key, partition)
+            partition = self._find_and_watch(feed, target)
             target.checked_by = None  # set again below, if the logs match
             row: Row | None
             try:
@@ -525,6 +524,16 @@ class ReplicaFetchHandler:
                 result.topics.setdefault(target.key, []).append(row)
         if joining:
             self._may_join(joining)
+
+    def _find_and_watch(self, feed: ReplicaFeed, target: FetchTarget) -> Partition | None:
+        """Return a target's partition if it is open here, and make sure that it notifies the feed."""
+        watched = feed.watched.get(target.name)
+        if watched is not None and watched.is_leader:
+            return watched  # a partition resigns before it is closed or replaced
+        partition = self._replicas.find_for_broker(target.key, target.index)
+        if partition is not watched:
+            feed.watch(target.name, partition)
+        return partition
 
     def _records(
         self, feed: ReplicaFeed, result: _ReadResult, partition: Partition, target: FetchTarget
@@ -672,21 +681,19 @@ def _row(
     compaction = log.compaction.offsets
     has_compacted_records = file_slice is not None and target.fetch_offset < compaction.compacted_below
     sends_compaction = has_compacted_records or compaction is not target.sent_compaction
-    records = NO_RECORDS if file_slice is None else file_slice
-    row = (target.index, 0, high_watermark, high_watermark, start_offset, None, NO_REPLICA, records)
-    if tier_update is not None or sends_compaction:
-        # The three empty fields are the diverging epoch, the current leader and the snapshot id.
-        return (*row, None, None, None, tier_update, compaction if sends_compaction else None)
-    if file_slice is not None or not incremental:
-        return row
-    if target.sent_high_watermark == high_watermark and target.sent_start_offset == start_offset:
+    has_tags = tier_update is not None or sends_compaction
+    knows_offsets = target.sent_high_watermark == high_watermark and target.sent_start_offset == start_offset
+    if incremental and knows_offsets and file_slice is None and not has_tags:
         return None
+    records = NO_RECORDS if file_slice is None else file_slice
+    row = Row(target.index, high_watermark, high_watermark, start_offset, records)
+    if has_tags:
+        row.tags = RowTags(tier=tier_update, compaction=compaction if sends_compaction else None)
     return row
 
 
 def _diverging_row(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
     """Return the row that tells a follower where its log diverges from the leader's."""
-    high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
-    return (
-        target.index, 0, high_watermark, high_watermark, start_offset, None, NO_REPLICA, NO_RECORDS, diverging, None, None
-    )  # fmt: skip
+    row = Row(target.index, partition.high_watermark, partition.high_watermark, partition.log_start_offset)
+    row.tags = RowTags(diverging=diverging)
+    return row

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from strandline_broker.api.fetch_sessions import NO_RECORDS, FetchSessionCache
+from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.wire.fetch import Row
 
 VERSION = 12
 WITH_IDS = 13
@@ -106,7 +107,7 @@ def test_partitions_that_returned_data_move_to_the_end() -> None:
     sessions = cache()
     session, _ = sessions.open(request(topics=[("a", [entry(0), entry(1), entry(2)])]), VERSION, now=0.0)
     assert session is not None
-    session.record_sent({"a": [(0, 0, 5, 5, 0, None, -1, b"records"), (1, 0, 5, 5, 0, None, -1, NO_RECORDS)]})
+    session.record_sent({"a": [Row(0, 5, 5, 0, b"records"), Row(1, 5, 5, 0)]})
     _, targets = sessions.open(request(session.id, 1), VERSION, now=0.0)
     assert [target.index for target in targets] == [1, 2, 0]
 

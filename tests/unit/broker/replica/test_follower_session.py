@@ -7,6 +7,10 @@ from strandline_broker.replica.follower_session import FollowerSession
 A, B = bytes(15) + b"a", bytes(15) + b"b"
 
 
+def _fields(request):
+    return request.session_id, request.session_epoch, request.topics, request.forgotten
+
+
 def _entry(index: int, offset: int) -> tuple[int, int, int, int, int, int]:
     return (index, 1, offset, 1, 0, 1024)
 
@@ -19,9 +23,9 @@ def test_first_everything_then_changes_only() -> None:
     assert first.topics == [(A, [_entry(0, 5), _entry(1, 6)]), (B, [_entry(0, 7)])]
     session.advance(77)
     second = session.request({(A, 0): _entry(0, 9), (B, 0): _entry(0, 7)}, [(A, 1), (B, 9)])
-    assert second == (77, 1, [(A, [_entry(0, 9)])], [(A, [1])])
+    assert _fields(second) == (77, 1, [(A, [_entry(0, 9)])], [(A, [1])])
     session.advance(77)
-    assert session.request({}, []) == (77, 2, [], [])
+    assert _fields(session.request({}, [])) == (77, 2, [], [])
 
 
 def test_a_lost_session_is_named_once_more_so_that_the_leader_can_drop_it() -> None:

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.fetch_rows import encode_fetch_response
 from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
-from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
+from strandline_broker.wire.fetch import decode_fetch
 from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
 from strandline_broker.wire.fetch_tags import TierStart, TierUpdate, _read_tier
 from strandline_broker.wire.reader import MAX_PARTITIONS

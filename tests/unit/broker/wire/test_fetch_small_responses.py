@@ -6,13 +6,10 @@ import errno
 from types import SimpleNamespace
 
 import pytest
+from tests.harness.fetch_rows import encode_fetch_response, encode_small_fetch_response
 
 from strandline_broker.seams.disk import DiskError, FileSlice
-from strandline_broker.wire.fetch import (
-    SMALL_RESPONSE_BYTES,
-    encode_fetch_response,
-    encode_small_fetch_response,
-)
+from strandline_broker.wire.fetch import SMALL_RESPONSE_BYTES
 
 TOPIC, OTHER = bytes(range(16)), bytes(range(1, 17))
 
