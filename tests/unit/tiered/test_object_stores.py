@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from tests.harness.doubles.memory_store import MemoryStore
@@ -98,6 +99,37 @@ def test_a_directory_syncs_each_new_name_once(tmp_path: Path, monkeypatch: pytes
         assert await folders_synced_by("topic/0/a") == ["topic/0", "topic", "."], "they are others"
 
     store = DirectoryStore(tmp_path)
+    run(scenario())
+
+
+@pytest.mark.parametrize(("after", "first", "directories"), [("", "000/a", 101), ("248/a", "249/a", 3)])
+def test_a_listing_reads_only_the_directories_of_its_first_page(tmp_path, after, first, directories):
+    keys = [f"{number:03}/a" for number in range(250)]
+    for key in keys:
+        (tmp_path / key).parent.mkdir()
+        (tmp_path / key).touch()
+
+    async def scenario() -> None:
+        listing = DirectoryStore(tmp_path).list("", after=after)
+        with patch.object(os, "scandir", wraps=os.scandir) as scandir:
+            assert (await anext(listing)).key == first
+        assert scandir.call_count == directories
+        assert [info.key async for info in listing] == [key for key in keys if key > first]
+
+    run(scenario())
+
+
+def test_a_listing_is_in_key_order_across_directories_and_split_names(tmp_path):
+    long = "x" * 254
+    keys = ["a-b", "a.b/c", "a/b", "a0", f"{long}aa/b", f"{long}b", f"{long}cc", "é"]
+
+    async def scenario() -> None:
+        store = DirectoryStore(tmp_path)
+        for key in keys:
+            await store.put(key, [b"x"])
+        for skipped, after in enumerate(["", *keys]):
+            assert [info.key async for info in store.list("", after=after)] == keys[skipped:]
+
     run(scenario())
 
 

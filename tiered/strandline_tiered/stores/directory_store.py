@@ -18,7 +18,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 from uuid import uuid4
@@ -38,7 +38,7 @@ from strandline_tiered.stores.object_store import (
 
 _TEMPORARY = ".incoming"
 """The subdirectory of the root that holds files while they are written."""
-_NOT_LISTED = (_TEMPORARY, "lost+found")
+_NOT_LISTED = (f"{_TEMPORARY}/", "lost+found/")
 """Subdirectories of the root that hold no objects. Only the superuser can read a volume's `lost+found`."""
 _PIECES_PER_SYNC = 8
 """A put syncs its file after this many pieces of content, which is every 2 MiB."""
@@ -50,6 +50,8 @@ _MAX_SYNCED_DIRECTORIES = 1000
 """Maximum number of directories remembered as synced."""
 _NAME_ATTEMPTS = 20
 """How often a write creates its directory, because a concurrent deletion removes directories that are empty."""
+_OBJECTS_PER_PAGE = 100
+"""A listing reads this many objects at a time, because many callers need only the first few."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -82,8 +84,15 @@ class DirectoryStore:
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
-        for info in await self._in_thread(self._list, prefix, after):
-            yield info
+        # Only the directory that the prefix names is walked.
+        folder_key = prefix[: prefix.rfind("/") + 1]
+        objects = _walk(f"{self._root}/{_to_path(folder_key)}", folder_key, prefix, after)
+        while True:
+            page = await self._in_thread(self._next_page, objects)
+            for info in page:
+                yield info
+            if len(page) < _OBJECTS_PER_PAGE:
+                return
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. Uses a hard link if possible, which is safe because objects are immutable."""
@@ -206,16 +215,10 @@ class DirectoryStore:
         stat = path.stat()
         return ObjectInfo(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
 
-    def _list(self, prefix: str, after: str) -> Sequence[ObjectInfo]:
-        # Only the directory that the prefix names is walked.
-        folder = self._root / _to_path(prefix.rpartition("/")[0])
-        matches = [
-            info
-            for info in self._walk(folder)
-            if info.key.startswith(prefix) and info.key.encode() > after.encode()
-        ]
+    def _next_page(self, objects: Iterator[ObjectInfo]) -> Sequence[ObjectInfo]:
+        page = tuple(islice(objects, _OBJECTS_PER_PAGE))
         self._check_root()
-        return sorted(matches, key=lambda info: info.key.encode())
+        return page
 
     def _check_root(self) -> None:
         """Distinguish an unavailable bucket from a missing object. Raises OSError.
@@ -224,16 +227,6 @@ class DirectoryStore:
         """
         if os.path.lexists(self._root) and not self._root.is_dir():
             raise NotADirectoryError("the path is not a directory")
-
-    def _walk(self, folder: Path) -> Iterator[ObjectInfo]:
-        for directory, folders, names in os.walk(folder, onerror=_raise_unless_missing):
-            if Path(directory) == self._root:
-                folders[:] = [name for name in folders if name not in _NOT_LISTED]
-            for name in names:
-                path = Path(directory) / name
-                # Skip a file that is deleted during the walk.
-                with contextlib.suppress(FileNotFoundError):
-                    yield ObjectInfo(self._key(path), path.stat().st_size)
 
     def _delete(self, keys: Sequence[str]) -> None:
         self._check_root()
@@ -246,10 +239,41 @@ class DirectoryStore:
                     empty.rmdir()
 
 
-def _raise_unless_missing(error: OSError) -> None:
-    """Fail a listing. By default `os.walk` skips an unreadable directory, so the bucket would appear to be empty."""
-    if not isinstance(error, FileNotFoundError | NotADirectoryError):
-        raise error
+def _walk(folder: str, folder_key: str, prefix: str, after: str) -> Iterator[ObjectInfo]:
+    """Yield the objects of a listing in key order. A directory is read only when the walk reaches it. Raises OSError.
+
+    All keys in `folder` begin with `folder_key`. Python orders strings by code point, which is the order of UTF-8 bytes.
+    """
+    for key, path in sorted(_entries(folder, folder_key)):
+        if not key.startswith(prefix) or key in _NOT_LISTED:
+            continue
+        if key.endswith("/"):
+            has_later_keys = key > after or after.startswith(key)
+            if has_later_keys:
+                yield from _walk(path, key, prefix, after)
+        elif key > after:
+            # Skip a file that is deleted during the walk.
+            with contextlib.suppress(FileNotFoundError):
+                yield ObjectInfo(key, Path(path).stat().st_size)
+
+
+def _entries(folder: str, folder_key: str) -> Iterator[tuple[str, str]]:
+    """Yield the key and the path of each entry of a directory. The key of a subdirectory ends with a slash.
+
+    A missing directory is empty. An unreadable directory raises OSError, so that the bucket does not appear to be empty.
+    Links to directories are not followed.
+    """
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder) as entries:
+        for entry in entries:
+            key = folder_key + entry.name
+            if not entry.is_dir():
+                yield key, entry.path
+            elif entry.is_symlink():
+                continue
+            elif key.endswith(_CONTINUATION):
+                yield from _entries(entry.path, key.removesuffix(_CONTINUATION))
+            else:
+                yield f"{key}/", entry.path
 
 
 def _to_path(key: str) -> str:
