@@ -23,7 +23,7 @@ leader or the bucket's manifest raises the offset again, but no record is lost. 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import LOG_SUFFIX, split_name
@@ -36,14 +36,17 @@ from strandline_broker.log.small_files import (
     TIER_START,
     TIMES,
     FileState,
+    Reading,
 )
 
 if TYPE_CHECKING:
     from strandline_broker.log.append_times import StoredTimes
     from strandline_broker.log.checkpoints import AbortsBySegment, Holds
     from strandline_broker.log.compaction_history import StoredHistory
-    from strandline_broker.log.small_files import Reading, SmallFile
+    from strandline_broker.log.small_files import SmallFile
     from strandline_broker.seams.disk import Disk
+
+T = TypeVar("T")
 
 
 class Bounds(NamedTuple):
@@ -119,17 +122,23 @@ class Decision:
 
 def read_evidence(disk: Disk, directory: str, last_run: LastRun) -> Evidence:
     """Read a log's directory without changing it. Blocks. Raises DiskError."""
-    bases = [offset for offset, suffix in map(split_name, disk.listdir(directory)) if suffix == LOG_SUFFIX]
+    names = disk.listdir(directory)
+
+    def read(file: SmallFile[T]) -> Reading[T]:
+        # Most logs lack most of these files, and the listing saves a failing system call for each.
+        return file.read(disk, directory) if file.name in names else Reading(FileState.MISSING)
+
+    bases = [offset for offset, suffix in map(split_name, names) if suffix == LOG_SUFFIX]
     return Evidence(
         last_run,
         tuple(sorted(bases)),
-        local_start=LOCAL_START.read(disk, directory),
-        tier_start=TIER_START.read(disk, directory),
-        holds=HOLDS.read(disk, directory),
-        epochs=EPOCHS.read(disk, directory),
-        compaction=COMPACTION.read(disk, directory),
-        times=TIMES.read(disk, directory),
-        abort_counts=ABORT_COUNTS.read(disk, directory),
+        local_start=read(LOCAL_START),
+        tier_start=read(TIER_START),
+        holds=read(HOLDS),
+        epochs=read(EPOCHS),
+        compaction=read(COMPACTION),
+        times=read(TIMES),
+        abort_counts=read(ABORT_COUNTS),
     )
 
 

@@ -66,7 +66,11 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention, obsolete_segments, retention_blocker
-from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
+from strandline_broker.log.shared_sync import (
+    CREATE_WITH_SHARED_SYNC_FROM_LOGS,
+    SYNC_TOGETHER_FROM_LOGS,
+    sync_together,
+)
 from strandline_broker.log.small_files import LOCAL_START
 from strandline_broker.log.spares import Spares
 from strandline_broker.problems import Kind, Problems
@@ -583,6 +587,13 @@ class LogManager:
                 finally:
                     file.close()
                 files.append(ClosedFile(self._disk, file.path))
+        if len(new) >= CREATE_WITH_SHARED_SYNC_FROM_LOGS:
+            self._disk.sync_all()
+            # Before Linux 5.8, `sync_all` reports no write errors. The topic id therefore gets its own sync, because it is
+            # the only initial file without which a log cannot be opened.
+            for directory in directories:
+                ClosedFile(self._disk, f"{directory}/{PARTITION_METADATA}").datasync()
+            return
         # The first sync commits the journal for all files, so the remaining syncs are cheap.
         for unsynced in files:
             unsynced.datasync()

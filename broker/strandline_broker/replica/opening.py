@@ -24,6 +24,7 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import NewLog
 from strandline_broker.log.names import hidden_log_key
+from strandline_broker.log.shared_sync import CREATE_WITH_SHARED_SYNC_FROM_LOGS
 from strandline_broker.seams.threads import quick_switches
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 RETRY_FIRST_S: Final = 5.0
 RETRY_MAX_S: Final = 60.0
 """The first and the longest delay before a log that could not be opened is tried again."""
-_LOGS_PER_GROUP = 64
+_LOGS_PER_GROUP = CREATE_WITH_SHARED_SYNC_FROM_LOGS
 _INTERNAL_LOGS_PER_GROUP = 2
 
 

@@ -623,8 +623,10 @@ class Tiering:
 
     def _seal_if_due(self, archiver: Archiver) -> None:
         """Seal the active segment if that is due, and start the uploads of sealed segments. Raises KafkaError."""
-        if archiver.copies and self._is_seal_due(archiver):
-            archiver.partition.log.seal(self._clock.now_ms())
+        log = archiver.partition.log
+        # The size is checked first, because the active segments of idle partitions are empty and are polled constantly.
+        if log.active.size > 0 and archiver.copies and self._is_seal_due(archiver):
+            log.seal(self._clock.now_ms())
         archiver.poll_log()
 
     def _is_seal_due(self, archiver: Archiver) -> bool:

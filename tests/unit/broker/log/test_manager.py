@@ -6,6 +6,7 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -73,6 +74,35 @@ class TestManager:
             append(log, make_batch(1))
         assert not disk.synced
         assert logs.topic_id("new", 8) == T2
+
+    def test_many_new_logs_are_durable_after_one_sync_each(self) -> None:
+        disk = SimDisk()
+        logs = manager(disk)
+        operations = []
+        disk.on_operation = lambda _count, name, _path: operations.append(name)
+        logs.create([NewLog("a", index, T1, tiered=True) for index in range(64)])
+        assert (operations.count("datasync"), operations.count("sync_dir")) == (64, 1)
+        paths = [f"a-{index}/{name}" for index in range(64) for name in disk.listdir(f"a-{index}")]
+        contents = list(map(disk.read_bytes, paths))
+        assert len(paths) == 64 * 4
+        assert list(map(disk.crash(random.Random(1), torn=True).read_bytes, paths)) == contents
+
+    @pytest.mark.parametrize("operation", ["sync_all", "datasync"])
+    def test_many_new_logs_get_no_names_if_a_sync_fails(self, operation: str) -> None:
+        disk = SimDisk()
+        logs = manager(disk)
+        disk.fail_next(operation, errno.EIO)
+        with pytest.raises(DiskError):
+            logs.create([NewLog("a", index, T1, tiered=True) for index in range(64)])
+        assert not [name for name in disk.listdir("") if name.startswith("a-")]
+
+    def test_opening_a_new_log_reads_only_the_files_that_exist(self) -> None:
+        disk = SimDisk()
+        logs = manager(disk)
+        logs.create([NewLog("a", 0, T1, tiered=True)])
+        with patch.object(SimDisk, "read_bytes", wraps=disk.read_bytes) as read_bytes:
+            logs.open_or_create("a", 0, T1, LogConfig())
+        assert read_bytes.call_count == 3
 
     @pytest.mark.parametrize("operation", ["create", "append", "datasync", "rename", "sync_dir"])
     def test_logs_that_could_not_be_made_are_made_one_by_one(self, operation: str) -> None:
