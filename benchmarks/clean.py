@@ -118,7 +118,7 @@ def main() -> None:
         command += [f"--directory={arguments.directory.resolve()}"] if arguments.directory else []
         with earlier.checkout(arguments.commit) as tree, earlier.running_from(tree):
             subprocess.run(command, cwd=tree, check=True)
-    print(f"this tree, with the {earlier.SCANNER_FORM} scanner")
+    print(f"the installed product, with the {earlier.SCANNER_FORM} scanner")
     print(f"{'records':26} {'log MB':>8} {'cleaned to':>10} {'us/record':>10} {'CPU s/GB':>9} {'MB/s':>7}")
     for name, value_size, key_size, codec in KINDS:
         root = tempfile.mkdtemp(dir=arguments.directory)

@@ -1,6 +1,6 @@
-"""Splits the CPU time of Strandline's brokers between the kernel, OpenSSL and Python. It needs root and `perf`.
+"""Splits the CPU time of Strandline's brokers between the kernel, OpenSSL, Python and our compiled code.
 
-Sampling costs CPU, so an experiment must not measure anything else in the same block.
+It needs root and `perf`. Sampling costs CPU, so an experiment must not measure anything else in the same block.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ _PART_BY_FILE_NAME = {
     "libssl": "openssl",
     "libcrypto": "openssl",
     "_ssl.": "openssl",
+    "__mypyc": "compiled",
+    "_scanner_": "compiled",
     "python": "python",
 }
 """The first match applies. The names of Python's extension modules contain "python" too."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import filecmp
 import os
 import platform
 import shutil
@@ -11,9 +12,11 @@ from pathlib import Path
 
 from confluent_kafka import libversion
 
+import strandline_broker
 from benchmarks.earlier import SCANNER_FORM
 from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY
 from benchmarks.results import Run
+from strandline_broker.compiled.form import FORM
 
 _NOT_A_DISK = {"tmpfs", "ramfs", "overlay"}
 
@@ -25,7 +28,7 @@ class NotADiskError(Exception):
 def this_run(command: str, directory: Path) -> Run:
     """Return the origin of values that `command` measures now, with its data in `directory`."""
     today = datetime.datetime.now(datetime.UTC).date().isoformat()
-    return Run(today, commit(), command, describe(directory), KAFKA_VERSION)
+    return Run(today, commit(), command, describe(directory), FORM, platform.python_version(), KAFKA_VERSION)
 
 
 def describe(directory: Path) -> str:
@@ -39,10 +42,19 @@ def describe(directory: Path) -> str:
 
 
 def commit() -> str:
-    """Return the checked-out commit, marked if the product or the benchmarks have uncommitted changes."""
+    """Return the checked-out commit, marked if the product or the benchmarks differ from it."""
     measured = ["broker", "cli", "cluster", "library", "operator", "tiered", "benchmarks/*.py"]
     changes = _git("status", "--porcelain", "--", *measured)
-    return (_git("rev-parse", "--short", "HEAD") or "unknown") + (" (modified)" if changes else "")
+    is_modified = bool(changes) or not _is_working_tree_installed()
+    return (_git("rev-parse", "--short", "HEAD") or "unknown") + (" (modified)" if is_modified else "")
+
+
+def _is_working_tree_installed() -> bool:
+    """Return whether the installed broker has the working tree's source. A wheel may have been built from another."""
+    tree = REPOSITORY / "broker" / "strandline_broker"
+    names = [source.relative_to(tree) for source in tree.rglob("*.py")]
+    equal, _, _ = filecmp.cmpfiles(tree, Path(strandline_broker.__file__).parent, names, shallow=False)
+    return len(equal) == len(names)
 
 
 def _git(*arguments: str) -> str:

@@ -176,13 +176,16 @@ def main() -> None:
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     run = environment.this_run(parser.prog, cache)
+    is_recorded = options.records is None and not options.no_exports
+    if is_recorded:
+        results.require_compiled(run)
     records = (options.records or RECORDS) // PARTITIONS * PARTITIONS
     with tempfile.TemporaryDirectory(prefix="export-", dir=cache) as directory:
         loads = options.only or list(LOADS)
         measured = measure(Path(directory), loads, records, with_exports=not options.no_exports)
     columns = {load: results.Column(run, values) for load, values in measured.items()}
     print(page.table(EXPERIMENT, columns))
-    if options.records is None and not options.no_exports:
+    if is_recorded:
         results.record({EXPERIMENT.name: columns})
 
 

@@ -41,10 +41,10 @@ class Services:
         self._errors = errors
         self._read_line()
 
-    def send(self, records: int, per_s: int) -> Values:
+    def send(self, records: int, per_s: int, cluster_index: int = 0) -> Values:
         """Send records, wait until every group has them, and return the end-to-end latency. Raises LoadError."""
         if self._process.poll() is None:
-            print(records, per_s, file=self._process.stdin, flush=True)
+            print(cluster_index, records, per_s, file=self._process.stdin, flush=True)
         latencies_ms = [int(word) / 1000 for word in self._read_line().split()]
         return {f"p{percent}_ms": percentile(latencies_ms, percent) for percent in (50, 99)}
 
@@ -58,7 +58,10 @@ class Services:
 
 @contextmanager
 def services(bootstrap: str, topic: str, shape: Shape, certificate: Path | None = None) -> Iterator[Services]:
-    """Run the clients of an empty topic for the duration of the block, with TLS if there is a certificate to trust."""
+    """Run the clients of an empty topic for the duration of the block, with TLS if there is a certificate to trust.
+
+    `bootstrap` may name several clusters, separated by semicolons. Their clients share one JVM.
+    """
     compile_program(TOOLS.with_name("Services.java"))
     arguments = [bootstrap, topic, *map(str, shape), *([str(certificate)] if certificate else [])]
     command, pipe = java_command("Services", arguments, jvm=_JVM), subprocess.PIPE

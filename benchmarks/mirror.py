@@ -164,11 +164,14 @@ def main() -> None:
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     run = environment.this_run(parser.prog, cache)
+    is_recorded = options.records is None
+    if is_recorded:
+        results.require_compiled(run)
     with tempfile.TemporaryDirectory(prefix="mirror-", dir=cache) as directory:
         measured = compare(Path(directory), options.records or RECORDS)
     columns = {label: results.Column(run, values) for label, values in measured.items()}
     print(page.table(EXPERIMENT, columns))
-    if options.records is None:
+    if is_recorded:
         results.record({EXPERIMENT.name: columns})
 
 

@@ -30,13 +30,19 @@ Strandline and three for Kafka.
 
 Kafka is Apache Kafka {kafka_versions} in KRaft mode, with the settings, heap (1 GiB) and collector of its distribution,
 unless a section says otherwise.
+
+The line below each table names the form of Strandline that was measured. In the *compiled* form, which the image and the
+release wheels have, mypyc has compiled the broker's request path. A plain `pip install .` gives the *uncompiled* form.
 """
 _COMMANDS = """\
 ## Run the benchmarks
 
-Use an idle Linux machine with 30 GB of free disk space. The first seven commands update
-`benchmarks/results.json`, and `make docs` generates this page from it. `--only` selects an experiment, and
-`--system` a column. `--quick` checks the setup with small loads and records nothing.
+Use an idle Linux machine with 30 GB of free disk space. The first ten commands update `benchmarks/results.json`, and
+`make docs` generates this page from it. They record only the compiled form, so `python` must be that of the environment
+that `make bench` creates in `.cache/compiled`. An earlier commit always runs uncompiled.
+
+For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `--no-record` only prints the tables, and
+`--quick` checks the setup with small loads. Both options also work in the uncompiled form.
 
 | command | measures |
 |---|---|
@@ -44,6 +50,7 @@ Use an idle Linux machine with 30 GB of free disk space. The first seven command
 | `make bench-kafka` | Strandline and Kafka in turn; needs Java, Maven and `openssl`, and root and `perf` for the profile |
 | `make bench-partitions` | many partitions |
 | `make e2e-lab`, then `python -m e2e.outputs --measured` | Kubernetes |
+| `python -m benchmarks.side_by_side` | both forms and Kafka at the same time; needs the same as `make bench-kafka` |
 | `python -m benchmarks.run --suite disturbances` | the disturbances; needs Java, root, FUSE, loop devices and Linux 6.2 |
 | `python -m benchmarks.run --suite volume` | a volume with limited IOPS; needs Java, root and loop devices |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
@@ -55,6 +62,7 @@ Use an idle Linux machine with 30 GB of free disk space. The first seven command
 | `python -m benchmarks.verification` | CPU per GB of verifying uploads |
 | `python -m benchmarks.regression COMMIT` | CPU per request, as a ratio to an earlier commit |
 | `python -m benchmarks.partitions_regression COMMIT` | the same for failovers and new topics, at 10,000 partitions |
+| `python -m benchmarks.disturbances_regression COMMIT` | the bystanders' p99 latency, beside that of an earlier commit |
 """
 _HEADLINE_LABELS = (FSYNC.label, REPLICATED.label, KAFKA.label)
 _HEADLINES = (
@@ -121,11 +129,11 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
             path = f"images/benchmarks/{experiment.name}-{number}.svg"
             generated[path] = _draw(experiment, chart, columns)
             parts.append(f"![{chart.title}]({path})")
-        parts.append(table(experiment, columns))
+        parts += [table(experiment, columns), _origin(columns)]
         sections.append("\n\n".join(parts) + "\n")
     generated["benchmarks.md"] = "\n".join([*sections, _COMMANDS, _runs(results)])
     generated["../README.md"] = _TABLE_BLOCK.sub(lambda _: _headlines(results) + "\n", readme)
-    sizing = _markdown(["measured", "unit", "`Fsync`", "`Replicated`"], _excerpt(results, _SIZING))
+    sizing = _markdown(["measured", "form", "unit", "`Fsync`", "`Replicated`"], _excerpt(results, _SIZING))
     generated["guides/sizing.md"] = _TABLE_BLOCK.sub(lambda _: sizing + "\n", sizing_guide)
     return generated
 
@@ -146,6 +154,15 @@ def format_value(value: float | None) -> str:
         return "-"
     rounded = float(f"{value:.3g}")
     return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def _origin(columns: Mapping[str, Column]) -> str:
+    python_versions = " and ".join(sorted({column.run.python_version for column in columns.values()}))
+    return f"Measured with the {_form(columns)} form on Python {python_versions}."
+
+
+def _form(columns: Mapping[str, Column]) -> str:
+    return " and ".join(sorted({column.run.form for column in columns.values()}))
 
 
 def _wrap(text: str) -> str:
@@ -189,7 +206,7 @@ def _kafka_versions(results: Results) -> str:
 def _headlines(results: Results) -> str:
     wanted = [(name, key, _HEADLINE_LABELS, title) for name, key, title in _HEADLINES]
     versions = _kafka_versions({name: results.get(name, {}) for name, _, _ in _HEADLINES})
-    header = ["measured", "unit", "`Fsync`", "`Replicated`", f"Apache Kafka {versions}".strip()]
+    header = ["measured", "form", "unit", "`Fsync`", "`Replicated`", f"Apache Kafka {versions}".strip()]
     return _markdown(header, _excerpt(results, wanted))
 
 
@@ -201,7 +218,7 @@ def _excerpt(results: Results, wanted: Iterable[tuple[str, str, Sequence[str], s
         columns = (results.get(name, {}).get(label) for label in labels)
         values = [column.values.get(key) if column else None for column in columns]
         if any(value is not None for value in values):
-            rows.append([title, units[name, key], *map(format_value, values)])
+            rows.append([title, _form(results[name]), units[name, key], *map(format_value, values)])
     return rows
 
 

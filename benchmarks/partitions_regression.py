@@ -31,7 +31,7 @@ _VICTIM = 0
 
 _Clusters = Sequence[StrandlineCluster]
 _Pair = dict[int, Values]
-"""The values of the earlier commit (0) and of the working tree (1)."""
+"""The values of the earlier commit (0) and of the installed product (1)."""
 
 
 def _order(number: int) -> tuple[int, int]:
@@ -98,7 +98,7 @@ def main(arguments: Sequence[str]) -> None:
         clusters = []
         for name, tree in (
             ("before", stack.enter_context(earlier.checkout(options.commit))),
-            ("after", REPOSITORY),
+            ("after", None),
         ):
             with earlier.running_from(tree):
                 cluster = stack.enter_context(Workspace(root / name).cluster(System(name)))

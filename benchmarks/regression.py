@@ -20,7 +20,6 @@ from typing import NamedTuple
 from benchmarks import batch_load, earlier, load, processes, raw_client, requests, topics
 from benchmarks.cluster_view import topic_of
 from benchmarks.clusters import BROKERS, StrandlineCluster
-from benchmarks.kafka_jars import REPOSITORY
 from benchmarks.systems import HOST, Strandline
 
 _PAIRS = 12
@@ -39,14 +38,17 @@ class _Subject(NamedTuple):
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print a table of ratios."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.regression", description=__doc__)
-    parser.add_argument("commit", help="the commit that the working tree is compared with")
+    parser.add_argument("commit", help="the commit that the installed product is compared with")
     parser.add_argument("--starts", type=int, default=5, help="how often both versions are started")
     options = parser.parse_args(arguments)
     ratios: dict[str, list[float]] = {}
-    setups: tuple[Callable[[Path], AbstractContextManager[_Subject]], ...] = (_one_broker, _three_brokers)
+    setups: tuple[Callable[[Path | None], AbstractContextManager[_Subject]], ...] = (
+        _one_broker,
+        _three_brokers,
+    )
     with earlier.checkout(options.commit) as former:
         for start in setups * options.starts:
-            with start(former) as old, start(REPOSITORY) as new:
+            with start(former) as old, start(None) as new:
                 for title in new.loads:
                     ratios.setdefault(title, []).append(_compare(old, new, title))
     print(
@@ -59,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 @contextmanager
-def _one_broker(tree: Path) -> Iterator[_Subject]:
+def _one_broker(tree: Path | None) -> Iterator[_Subject]:
     with tempfile.TemporaryDirectory(prefix="regression-") as directory:
         broker = Strandline(Path(directory), "Replicated")
         try:
@@ -84,7 +86,7 @@ def _one_broker(tree: Path) -> Iterator[_Subject]:
 
 
 @contextmanager
-def _three_brokers(tree: Path) -> Iterator[_Subject]:
+def _three_brokers(tree: Path | None) -> Iterator[_Subject]:
     with tempfile.TemporaryDirectory(prefix="regression-") as directory:
         cluster = StrandlineCluster(Path(directory), "Strandline", "Replicated")
         try:

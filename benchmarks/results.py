@@ -20,6 +20,9 @@ class Run:
     commit: str
     command: str
     machine: str
+    form: str
+    """Whether the broker's hot modules were "compiled" or "uncompiled"."""
+    python_version: str
     kafka_version: str = "4.2.0"
     """The release in Kafka's columns. Runs that do not name it used the default."""
 
@@ -45,12 +48,27 @@ def load(path: Path = PATH) -> Results:
     }
 
 
+def require_compiled(run: Run) -> None:
+    """Exit with a message unless the run may be recorded. A command calls this before it spends time on measuring."""
+    if run.form != "compiled":
+        raise SystemExit(
+            "only results of the compiled form are recorded, and this installation is uncompiled; use the Python of "
+            "`make bench`, or an option that records nothing (see --help)"
+        )
+
+
 def record(measured: Results, path: Path = PATH) -> None:
-    """Replace the measured columns. Their tables lose the columns of other machines, which are not comparable."""
+    """Replace the measured columns. Their tables lose the columns of other machines and forms, which are not comparable."""
     results = load(path)
     for name, columns in measured.items():
-        machines = {column.run.machine for column in columns.values()}
-        kept = {label: old for label, old in results.get(name, {}).items() if old.run.machine in machines}
+        for column in columns.values():
+            require_compiled(column.run)
+        setups = {(column.run.machine, column.run.form) for column in columns.values()}
+        kept = {
+            label: old
+            for label, old in results.get(name, {}).items()
+            if (old.run.machine, old.run.form) in setups
+        }
         results[name] = kept | columns
     stored = {
         name: {label: _to_json(column) for label, column in columns.items()}

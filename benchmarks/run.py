@@ -31,7 +31,9 @@ _NEEDED_BYTES = 30_000_000_000
 Plan = list[tuple[Experiment, System]]
 
 
-class _Outcome(NamedTuple):
+class Outcome(NamedTuple):
+    """The result of a measurement. A failed measurement may still have some values."""
+
     values: Values
     has_failed: bool
 
@@ -56,6 +58,9 @@ def main(arguments: Sequence[str]) -> int:
         print(error, file=sys.stderr)
         return 2
     run = environment.this_run(shlex.join(["python", "-m", "benchmarks.run", *arguments]), options.dir)
+    is_recorded = not (options.quick or options.commit or options.passes or options.no_record)
+    if is_recorded:
+        results.require_compiled(run)
     measured: results.Results = {}
     failures = 0
     for experiment, system, outcome in _measure_all(plan, options):
@@ -63,9 +68,10 @@ def main(arguments: Sequence[str]) -> int:
         if outcome.values:
             column = results.Column(run, outcome.values)
             measured.setdefault(experiment.name, {})[system.label] = column
-            if not (options.quick or options.commit or options.passes or options.no_record):
+            if is_recorded:
                 results.record({experiment.name: {system.label: column}})
-    print(f"\n{options.commit or run.commit} on {run.machine}")
+    form = "uncompiled" if options.commit else run.form
+    print(f"\n{options.commit or run.commit}, {form} form, on {run.machine}")
     for experiment in EXPERIMENTS:
         if experiment.name in measured:
             print(f"\n## {experiment.title}\n\n{page.table(experiment, measured[experiment.name])}")
@@ -97,31 +103,34 @@ def alternate(plan: Plan, passes: int | None = None) -> Plan:
     return order
 
 
-def _measure_all(plan: Plan, options: argparse.Namespace) -> Iterator[tuple[Experiment, System, _Outcome]]:
+def _measure_all(plan: Plan, options: argparse.Namespace) -> Iterator[tuple[Experiment, System, Outcome]]:
     """Yield the medians of each system after its last pass."""
     order = alternate(plan, 1 if options.quick else options.passes)
-    passes: dict[tuple[str, System], list[_Outcome]] = {}
+    passes: dict[tuple[str, System], list[Outcome]] = {}
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=options.dir)))
         if options.commit:
             stack.enter_context(earlier.running_from(stack.enter_context(earlier.checkout(options.commit))))
         for number, (experiment, system) in enumerate(order):
             outcomes = passes.setdefault((experiment.name, system), [])
-            outcomes.append(_measure(experiment, system, Workspace(root / str(number), quick=options.quick)))
+            outcomes.append(
+                measure_once(experiment, system, Workspace(root / str(number), quick=options.quick))
+            )
             if len(outcomes) == order.count((experiment, system)):
                 values = medians([outcome.values for outcome in outcomes])
-                yield experiment, system, _Outcome(values, any(outcome.has_failed for outcome in outcomes))
+                yield experiment, system, Outcome(values, any(outcome.has_failed for outcome in outcomes))
 
 
-def _measure(experiment: Experiment, system: System, workspace: Workspace) -> _Outcome:
+def measure_once(experiment: Experiment, system: System, workspace: Workspace) -> Outcome:
+    """Measure one system, print its values or its failure, and delete the workspace."""
     assert experiment.measure is not None
     began = time.monotonic()
     try:
-        outcome = _Outcome(experiment.measure(system, workspace), has_failed=False)
+        outcome = Outcome(experiment.measure(system, workspace), has_failed=False)
         status = "finished" if outcome.values else "SKIPPED, not configured,"
     except Exception as error:  # noqa: BLE001 - one failure must not cost the other measurements
         traceback.print_exc()
-        outcome = _Outcome(error.values if isinstance(error, IncompleteError) else {}, has_failed=True)
+        outcome = Outcome(error.values if isinstance(error, IncompleteError) else {}, has_failed=True)
         status = "FAILED"
     finally:
         shutil.rmtree(workspace.directory, ignore_errors=True)

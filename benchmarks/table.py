@@ -140,6 +140,9 @@ def main() -> None:
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     run = environment.this_run(parser.prog, cache)
+    is_recorded = options.records is None and options.commits is None
+    if is_recorded:
+        results.require_compiled(run)
     chosen, measured = options.only or [*LOADS, _COMMITS], []
     with tempfile.TemporaryDirectory(prefix="table-", dir=cache) as directory:
         if loads := [load for load in chosen if load != _COMMITS]:
@@ -152,7 +155,7 @@ def main() -> None:
     for experiment, values_by_label in measured:
         columns = {label: results.Column(run, values) for label, values in values_by_label.items()}
         print(page.table(experiment, columns))
-        if options.records is None and options.commits is None:
+        if is_recorded:
             results.record({experiment.name: columns})
 
 

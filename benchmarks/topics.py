@@ -1,4 +1,4 @@
-"""Creates replicated topics on a cluster of three brokers."""
+"""Creates and deletes replicated topics on a cluster of three brokers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from benchmarks.cluster_view import await_full, topic_of
 from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.load import LoadError
 
-_CREATE_TIMEOUT_S = 60.0
+_TIMEOUT_S = 60.0
 
 
 def create(cluster: Cluster, topic: str, partitions: int, config: Mapping[str, str] | None = None) -> None:
@@ -20,7 +20,7 @@ def create(cluster: Cluster, topic: str, partitions: int, config: Mapping[str, s
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
     wanted = NewTopic(topic, partitions, BROKERS, config={"min.insync.replicas": "2", **(config or {})})
     try:
-        admin.create_topics([wanted], operation_timeout=_CREATE_TIMEOUT_S)[topic].result(_CREATE_TIMEOUT_S)
+        admin.create_topics([wanted], operation_timeout=_TIMEOUT_S)[topic].result(_TIMEOUT_S)
     except KafkaException as error:
         raise LoadError(f"{cluster.label} did not create the topic {topic}: {error}") from error
     await_full(cluster)
@@ -37,3 +37,12 @@ def create_with_one_leader(cluster: Cluster, topic: str, count: int) -> tuple[in
         led.setdefault(partition.leader, []).append(partition.number)
     leader, partitions = max(led.items(), key=lambda item: len(item[1]))
     return leader, partitions[:count]
+
+
+def delete(cluster: Cluster, topic: str) -> None:
+    """Delete a topic. Raises LoadError."""
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    try:
+        admin.delete_topics([topic], operation_timeout=_TIMEOUT_S)[topic].result(_TIMEOUT_S)
+    except KafkaException as error:
+        raise LoadError(f"{cluster.label} did not delete the topic {topic}: {error}") from error

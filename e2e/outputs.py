@@ -9,7 +9,6 @@ namespace, `shop`, which is deleted at the end.
 
 from __future__ import annotations
 
-import datetime
 import re
 import sys
 from collections.abc import Iterator
@@ -78,12 +77,7 @@ def _block(command: str, kube: Kube) -> str:
 
 def record_times(measured: Measured) -> None:
     """Record the times of the last run in the results file, and regenerate the pages."""
-    run = results.Run(
-        date=datetime.datetime.now(datetime.UTC).date().isoformat(),
-        commit=machine.commit(),
-        command="make e2e-lab",
-        machine=machine.describe(ROOT),
-    )
+    run = machine.this_run("make e2e-lab", ROOT)
     values = {name: time.seconds for name, time in measured.times.items()}
     results.record({"kubernetes": {"Strandline": results.Column(run, values)}})
     generate.main()

@@ -16,6 +16,7 @@ from benchmarks.experiments import (
     restore_points,
     scale_down,
     share_groups,
+    side_by_side,
     small_records,
     steady_state,
     table,
@@ -25,6 +26,7 @@ from benchmarks.experiments import (
 
 EXPERIMENTS = (
     production.EXPERIMENT,
+    side_by_side.EXPERIMENT,
     *disturbances.EXPERIMENTS,
     cloud_volume.EXPERIMENT,
     steady_state.EXPERIMENT,

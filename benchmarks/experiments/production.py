@@ -29,21 +29,23 @@ from benchmarks.systems import BrokerFailedError
 from benchmarks.tls_listener import TlsListener
 
 
-class _Load(NamedTuple):
+class Load(NamedTuple):
+    """The clients of one topic, and the rate of all producers together."""
+
     name: str
     records_per_s: int
     shape: Shape
 
 
 _MANY_CLIENTS = Shape(partitions=24, producers=20, groups=3, members=3)
-_SMALL = _Load("small", 300, _MANY_CLIENTS)
-_SERVICES = _Load("services", 1000, _MANY_CLIENTS)
-_BULK = _Load("bulk", 5000, Shape(partitions=3, producers=1, groups=1, members=1, value_bytes=1000))
-_LOADS = (_SMALL, _SERVICES, _BULK)
-_JVM_WARM_UP_S = 420
-_JVM_WARM_UP_PER_S = 600
+SMALL = Load("small", 300, _MANY_CLIENTS)
+SERVICES = Load("services", 1000, _MANY_CLIENTS)
+BULK = Load("bulk", 5000, Shape(partitions=3, producers=1, groups=1, members=1, value_bytes=1000))
+LOADS = (SMALL, SERVICES, BULK)
+JVM_WARM_UP_S = 420
+JVM_WARM_UP_PER_S = 600
 _WARM_UP_S = 10
-_JVM_LOAD_WARM_UP_S = 20
+JVM_LOAD_WARM_UP_S = 20
 """A JVM compiles again when the load changes."""
 _MEASURED_S = 20
 """A multiple of the consumers' commit interval."""
@@ -53,38 +55,36 @@ _PROFILED_S = 5
 def measure(system: System, workspace: Workspace) -> Values:
     """Measure all loads on one cluster. The warm-up, `small` and `services` also share their clients."""
     tls = TlsListener(workspace.directory, BROKERS)
-    warm_up_s = workspace.seconds(_JVM_LOAD_WARM_UP_S if system.is_kafka else _WARM_UP_S)
+    warm_up_s = workspace.seconds(JVM_LOAD_WARM_UP_S if system.is_kafka else _WARM_UP_S)
     values: Values = {}
     with workspace.cluster(system, tls=tls) as cluster:
         measure_load = partial(_measure_load, cluster, warm_up_s, workspace.seconds(_MEASURED_S))
         try:
-            with _clients(cluster, tls, _SMALL) as clients:
+            with _clients(cluster, tls, SMALL) as clients:
                 if system.is_kafka:
-                    clients.send(_JVM_WARM_UP_PER_S * workspace.seconds(_JVM_WARM_UP_S), _JVM_WARM_UP_PER_S)
-                values |= measure_load(clients, _SMALL)
-                values |= measure_load(clients, _SERVICES)
+                    clients.send(JVM_WARM_UP_PER_S * workspace.seconds(JVM_WARM_UP_S), JVM_WARM_UP_PER_S)
+                values |= measure_load(clients, SMALL)
+                values |= measure_load(clients, SERVICES)
                 if not system.is_kafka:
                     values |= _profile(cluster, clients, workspace)
-            with _clients(cluster, tls, _BULK) as clients:
-                values |= measure_load(clients, _BULK)
+            with _clients(cluster, tls, BULK) as clients:
+                values |= measure_load(clients, BULK)
         except (LoadError, BrokerFailedError, OSError) as error:
             raise IncompleteError(values) from error
     return values
 
 
 @contextmanager
-def _clients(cluster: Cluster, tls: TlsListener, load: _Load) -> Iterator[Services]:
+def _clients(cluster: Cluster, tls: TlsListener, load: Load) -> Iterator[Services]:
     topics.create(cluster, load.name, load.shape.partitions)
     with java_clients.services(tls.bootstrap, load.name, load.shape, tls.certificate) as clients:
         yield clients
 
 
-def _measure_load(
-    cluster: Cluster, warm_up_s: int, measured_s: int, clients: Services, load: _Load
-) -> Values:
+def _measure_load(cluster: Cluster, warm_up_s: int, measured_s: int, clients: Services, load: Load) -> Values:
     os.sync()
     clients.send(load.records_per_s * warm_up_s, load.records_per_s)
-    brokers, controllers = _broker_pids(cluster), cluster.controller_pids()
+    brokers, controllers = broker_pids(cluster), cluster.controller_pids()
 
     def cpu_s() -> Values:
         return {
@@ -105,13 +105,12 @@ def _measure_load(
 
 def _profile(cluster: Cluster, clients: Services, workspace: Workspace) -> Values:
     duration_s = workspace.seconds(_PROFILED_S)
-    send = partial(clients.send, _SERVICES.records_per_s * duration_s, _SERVICES.records_per_s)
-    return prefixed(
-        "profile", cpu_profile.split(_broker_pids(cluster), send, duration_s, workspace.directory)
-    )
+    send = partial(clients.send, SERVICES.records_per_s * duration_s, SERVICES.records_per_s)
+    return prefixed("profile", cpu_profile.split(broker_pids(cluster), send, duration_s, workspace.directory))
 
 
-def _broker_pids(cluster: Cluster) -> list[int]:
+def broker_pids(cluster: Cluster) -> list[int]:
+    """Return the processes of all brokers."""
     return [pid for broker in range(BROKERS) for pid in cluster.pids_of(broker)]
 
 
@@ -135,27 +134,28 @@ EXPERIMENT = Experiment(
         "default settings send keyed records at random times. Latency runs from the time at which a record is due until "
         "a consumer group has it, and includes the default `linger.ms=5`."
         "\n\n"
-        f"In *small*, {_MANY_CLIENTS.producers} producers together send {_SMALL.records_per_s} records of "
+        f"In *small*, {_MANY_CLIENTS.producers} producers together send {SMALL.records_per_s} records of "
         f"{_MANY_CLIENTS.value_bytes} bytes a second to {_MANY_CLIENTS.partitions} partitions, and "
         f"{_MANY_CLIENTS.groups} groups of {_MANY_CLIENTS.members} consumers read them. In *services*, the same clients "
-        f"send {_SERVICES.records_per_s:,} records a second. In both, nearly every record is a batch of its own. In "
-        f"*bulk*, one producer sends {_BULK.records_per_s:,} records of {_BULK.shape.value_bytes:,} bytes a second to "
-        f"{_BULK.shape.partitions} partitions, and one consumer reads them."
+        f"send {SERVICES.records_per_s:,} records a second. In both, nearly every record is a batch of its own. In "
+        f"*bulk*, one producer sends {BULK.records_per_s:,} records of {BULK.shape.value_bytes:,} bytes a second to "
+        f"{BULK.shape.partitions} partitions, and one consumer reads them."
         "\n\n"
         f"Each column is one run on one cluster. Kafka has its full JIT compiler, and first warms up for "
-        f"{_JVM_WARM_UP_S // 60} minutes at {_JVM_WARM_UP_PER_S} records a second. Each load runs for {_WARM_UP_S} s "
-        f"({_JVM_LOAD_WARM_UP_S} s on Kafka) before it is measured for {_MEASURED_S} s. If the four CPU rows of a load "
+        f"{JVM_WARM_UP_S // 60} minutes at {JVM_WARM_UP_PER_S} records a second. Each load runs for {_WARM_UP_S} s "
+        f"({JVM_LOAD_WARM_UP_S} s on Kafka) before it is measured for {_MEASURED_S} s. If the four CPU rows of a load "
         "add up to nearly all cores, its latency describes the machine more than the brokers. Kafka's memory is mostly "
         f"its fixed heap. The *control* samples the brokers with `perf` for another {_PROFILED_S} s of *services*."
     ),
     rows=(
-        *(row for load in _LOADS for row in _rows(load.name)),
+        *(row for load in LOADS for row in _rows(load.name)),
         Row("profile_kernel", "control: the kernel", "% of CPU"),
         Row("profile_openssl", "control: OpenSSL", "% of CPU"),
         Row("profile_python", "control: Python and its extension modules", "% of CPU"),
+        Row("profile_compiled", "control: Strandline's compiled code", "% of CPU"),
         Row("profile_other", "control: other libraries", "% of CPU"),
     ),
     measure=measure,
     suites={"kafka": (REPLICATED, FSYNC, KAFKA)},
-    charts=(Chart("CPU with TLS", tuple(f"{load.name}_cores" for load in _LOADS)),),
+    charts=(Chart("CPU with TLS", tuple(f"{load.name}_cores" for load in LOADS)),),
 )

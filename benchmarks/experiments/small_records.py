@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 
-from benchmarks import batch_load, cpu, topics
+from benchmarks import batch_load, controls, cpu, topics
 from benchmarks.cluster_view import topic_of
-from benchmarks.clusters import Cluster
+from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.experiment import (
     KAFKA,
     REPLICATED,
@@ -21,6 +22,8 @@ from benchmarks.experiment import (
 )
 
 _RECORDS = 2_000_000
+_STORED_RECORD_BYTES = 110
+"""A value of 100 bytes and the other fields of its record."""
 _PACED_PER_S = 500_000
 _MIN_SHARE_OF_RATE = 0.9
 
@@ -31,18 +34,21 @@ def measure(system: System, workspace: Workspace) -> Values:
     with workspace.cluster(system) as cluster:
         topics.create(cluster, batch_load.TOPIC.decode(), batch_load.PARTITIONS)
         for name, keyed in (("unkeyed", False), ("keyed", True)):
-            run = partial(_round, cluster, workspace.scaled(_RECORDS), keyed=keyed)
+            run = partial(_round, cluster, workspace.directory, workspace.scaled(_RECORDS), keyed=keyed)
             values |= prefixed(name, workspace.medians(system, run))
     return values
 
 
-def _round(cluster: Cluster, records: int, *, keyed: bool) -> Values:
+def _round(cluster: Cluster, directory: Path, records: int, *, keyed: bool) -> Values:
     partitions = topic_of(cluster, batch_load.TOPIC.decode())
     paced_cycle = batch_load.bursts(partitions, _PACED_PER_S, keyed=keyed)
     rate = batch_load.WITH_KEYS_PER_S if keyed else batch_load.WITHOUT_KEYS_PER_S
     cycle = batch_load.bursts(partitions, rate, keyed=keyed)
+    stored_bytes = BROKERS * records * _STORED_RECORD_BYTES
+    controls.recycle_memory(directory, stored_bytes // 2)
     with cpu.of_cluster(cluster) as paced_use:
         paced = batch_load.send(cluster, paced_cycle, records // 2, _PACED_PER_S)
+    controls.recycle_memory(directory, stored_bytes)
     with cpu.of_cluster(cluster) as use:
         sent = batch_load.send(cluster, cycle, records)
     values = {"per_s": sent.records / use.elapsed_s, "cpu_s_per_million": 1e6 * use.total_s / sent.records}

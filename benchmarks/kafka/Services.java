@@ -22,10 +22,11 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * Producers and consumer groups with default settings, driven by benchmarks/java_clients.py.
  *
- * <p>Arguments: BOOTSTRAP TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES [CERTIFICATE]. With a certificate, the
+ * <p>Arguments: BOOTSTRAPS TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES [CERTIFICATES]. BOOTSTRAPS names one
+ * or more clusters, separated by semicolons, and each cluster gets clients of its own. With a file of certificates, the
  * clients use TLS. The program prints "ready" when the groups are stable.
  *
- * <p>Each input line "RECORDS PER_SECOND" then sends records at random times, waits until
+ * <p>Each input line "CLUSTER_INDEX RECORDS PER_SECOND" then sends records at random times, waits until
  * every group has them, and prints their latencies in microseconds. A latency starts when its record is due, so a
  * stalled producer cannot hide a delay. Any failure ends the program.
  */
@@ -42,13 +43,14 @@ public class Services {
     private final int groups;
     private final int members;
     private final int valueBytes;
+    /** The seed is fixed, so clusters that get the same input lines get the same records with the same timing. */
     private final Random random = new Random(1);
     private final List<KafkaProducer<byte[], byte[]>> producers = new ArrayList<>();
     private final Map<Thread, Integer> assignedPartitions = new ConcurrentHashMap<>();
     private volatile Deliveries deliveries;
 
-    private Services(String[] arguments) {
-        connection.put("bootstrap.servers", arguments[0]);
+    private Services(String bootstrap, String[] arguments) {
+        connection.put("bootstrap.servers", bootstrap);
         topic = arguments[1];
         partitions = Integer.parseInt(arguments[2]);
         producerCount = Integer.parseInt(arguments[3]);
@@ -62,14 +64,17 @@ public class Services {
 
     public static void main(String[] arguments) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(error));
-        Services services = new Services(arguments);
-        services.joinGroups();
-        services.connectProducers();
+        List<Services> clusters = new ArrayList<>();
+        for (String bootstrap : arguments[0].split(";")) clusters.add(new Services(bootstrap, arguments));
+        for (Services services : clusters) services.startConsumers();
+        for (Services services : clusters) services.awaitStableGroups();
+        for (Services services : clusters) services.connectProducers();
         System.out.println("ready");
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             String[] words = line.split(" ");
-            List<Long> latenciesUs = services.send(Integer.parseInt(words[0]), Integer.parseInt(words[1]));
+            Services services = clusters.get(Integer.parseInt(words[0]));
+            List<Long> latenciesUs = services.send(Integer.parseInt(words[1]), Integer.parseInt(words[2]));
             System.out.println(latenciesUs.stream().map(String::valueOf).collect(Collectors.joining(" ")));
         }
         Runtime.getRuntime().halt(0);
@@ -80,11 +85,14 @@ public class Services {
         Runtime.getRuntime().halt(1);
     }
 
-    private void joinGroups() throws InterruptedException {
+    private void startConsumers() {
         for (int consumer = 0; consumer < groups * members; consumer++) {
             String group = topic + "-" + consumer / members;
             new Thread(() -> consume(group)).start();
         }
+    }
+
+    private void awaitStableGroups() throws InterruptedException {
         long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_S);
         while (assignedPartitions.values().stream().filter(count -> count == partitions / members).count() < groups * members) {
             if (System.nanoTime() > deadline) throw new IllegalStateException("the groups are not stable: " + assignedPartitions);

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
@@ -11,8 +12,9 @@ from benchmarks.experiments import EXPERIMENTS
 from benchmarks.results import Column, Run
 from benchmarks.run import alternate, plan_run
 
-HERE = Run("2026-01-01", "abc1234", "make bench", "this machine")
-ELSEWHERE = Run("2026-01-02", "def5678", "make bench", "another machine")
+HERE = Run("2026-01-01", "abc1234", "make bench", "this machine", "compiled", "3.13.1")
+ELSEWHERE = Run("2026-01-02", "def5678", "make bench", "another machine", "compiled", "3.13.1")
+UNCOMPILED = replace(HERE, form="uncompiled", python_version="3.11.2")
 README = "before\n<!-- generated: benchmarks -->\nold figures\n<!-- end -->\nafter\n"
 
 
@@ -38,6 +40,30 @@ def test_a_table_never_mixes_machines(path):
     assert list(results.load(path)["one-broker"]) == ["Strandline Replicated"]
 
 
+def test_a_table_never_mixes_forms(path):
+    path.write_text(path.read_text().replace('"compiled"', '"uncompiled"'))
+    results.record({"one-broker": {"Strandline Replicated": Column(HERE, {"rss_mb": 70})}}, path)
+    assert list(results.load(path)["one-broker"]) == ["Strandline Replicated"]
+
+
+def test_the_uncompiled_form_is_not_recorded(path):
+    before = path.read_text()
+    with pytest.raises(SystemExit, match="only results of the compiled form"):
+        results.record({"one-broker": {"Strandline Replicated": Column(UNCOMPILED, {"rss_mb": 70})}}, path)
+    assert path.read_text() == before
+
+
+def test_each_section_names_its_own_form():
+    recorded = {
+        "replay": {REPLICATED.label: Column(UNCOMPILED, {"p99_ms": 1})},
+        "storm": {REPLICATED.label: Column(HERE, {"p99_ms": 2})},
+    }
+    files = page.files(recorded, README, README)
+    assert "| 1 |\n\nMeasured with the uncompiled form on Python 3.11.2." in files["benchmarks.md"]
+    assert "| 2 |\n\nMeasured with the compiled form on Python 3.13.1." in files["benchmarks.md"]
+    assert "slow volume | uncompiled | ms |" in files["../README.md"]
+
+
 def test_page_chart_and_readme_show_the_recorded_values():
     columns = {
         "Strandline Replicated": Column(HERE, {"large_cpu_s_per_gb": 0.8123, "rss_mb": 70}),
@@ -50,7 +76,7 @@ def test_page_chart_and_readme_show_the_recorded_values():
     )
     assert "| produce, 1 MB batches: CPU | s/GB | 0.812 | 1.5 |" in files["benchmarks.md"]
     assert "| One broker | `make bench` | abc1234 | 2026-01-01 | this machine |" in files["benchmarks.md"]
-    assert "300 records/s | cores | - | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
+    assert "300 records/s | compiled | cores | - | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
     assert {"0.812", "1.5"} <= set(
         ElementTree.fromstring(files["images/benchmarks/one-broker-1.svg"]).itertext()

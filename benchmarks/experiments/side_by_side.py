@@ -1,0 +1,47 @@
+"""The CPU of both forms and of Kafka, measured at the same time. `python -m benchmarks.side_by_side` records it."""
+
+from __future__ import annotations
+
+from benchmarks.experiment import Experiment, Row
+from benchmarks.experiments import production
+
+TURN_S = 2
+WARM_UP_S = 3
+
+
+def _rows(name: str) -> tuple[Row, ...]:
+    return (
+        Row(f"{name}_per_s", f"{name}: load", "records/s"),
+        Row(f"{name}_installed_cores", f"{name}: CPU of three brokers", "cores"),
+        Row(f"{name}_kafka_cores", f"{name}: CPU of Kafka's three brokers", "cores"),
+        Row(f"{name}_kafka_compiler_cores", f"{name}: Kafka's JIT compilation, not counted", "cores"),
+        Row(f"{name}_to_kafka", f"{name}: CPU relative to Kafka", "ratio"),
+        Row(f"{name}_to_kafka_error", f"{name}: standard error of that ratio", "ratio"),
+        Row(f"{name}_machine_percent", f"{name}: load of the machine with the costliest cluster", "%"),
+    )
+
+
+EXPERIMENT = Experiment(
+    name="side-by-side",
+    title="Side by side with Kafka",
+    method=(
+        "The speed of a shared machine drifts between runs. In this experiment, a compiled cluster, an uncompiled cluster "
+        f"and Kafka therefore run at the same time, and take turns of {TURN_S} s at the loads of "
+        f"*{production.EXPERIMENT.title}*. The rates are lower, so that the machine has spare CPU. In each round, every "
+        "cluster gets the same records with the same timing. A cluster's CPU is counted during its own turns, without "
+        "its controller and JIT compilation."
+        "\n\n"
+        f"Kafka first warms up for {production.JVM_WARM_UP_S // 60} minutes, and has its default durability in both "
+        f"columns. New clients send to each cluster for {WARM_UP_S} s before the first round. "
+        "The standard error describes the rounds of one run, and not the difference between two starts."
+    ),
+    rows=(
+        *(row for load in production.LOADS for row in _rows(load.name)),
+        Row("uncompiled_factor", "CPU of an uncompiled installation, mean of the three loads", "factor"),
+        Row("profile_kernel", "services: the kernel", "% of CPU"),
+        Row("profile_openssl", "services: OpenSSL", "% of CPU"),
+        Row("profile_python", "services: Python's runtime and third-party extension modules", "% of CPU"),
+        Row("profile_compiled", "services: Strandline's compiled code", "% of CPU"),
+        Row("profile_other", "services: other libraries", "% of CPU"),
+    ),
+)
