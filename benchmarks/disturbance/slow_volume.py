@@ -100,7 +100,7 @@ def _handle_requests(fuse: int, disk: Shared) -> None:
     def reply(request_id: int, body: bytes, errno: int = 0) -> None:
         os.writev(fuse, [_REPLY_HEADER.pack(_REPLY_HEADER.size + len(body), -errno, request_id), body])
 
-    content = os.memfd_create("disk")
+    content = ctypes.CDLL(None).memfd_create(b"disk", 0)  # conda's Python lacks `os.memfd_create`
     os.ftruncate(content, SIZE_BYTES)
     request = memoryview(bytearray(2 << 20))
     delayed: deque[_DelayedReply] = deque()
