@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from tests.harness.pages import Command, commands, environment, run
+from tests.harness.pages import Command, commands, environment, listing, run
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.long_running
@@ -81,6 +81,8 @@ def test_the_page_works_as_written(tmp_path: Path, page: str, last_command: str)
                 continue
             if command.line.startswith("rm "):
                 cluster.close()  # The text before this command says to press Ctrl-C.
+            if applied := re.fullmatch(r"strandline apply -f (\S+)", command.line):
+                (directory / applied[1]).write_text(listing(page, applied[1]))
             check(directory, command)
             if changed := re.search(r"&& cd (\S+)$", command.line):
                 directory /= changed[1]
