@@ -18,6 +18,8 @@ import yaml
 ROOT: Final = Path(__file__).resolve().parents[1]
 DOCS: Final = ROOT / "docs"
 BUILD: Final = ROOT / ".cache" / "site"
+# Pages whose lists and tables name the pages of their section.
+INDEX_NAMES: Final = ("README.md", "design.md")
 
 _RELATIVE_LINK: Final = re.compile(r"\]\((\.\./[^)\s]+)\)")
 _PAGE_LINK: Final = re.compile(r"^(?:- |\| )\[`?([^\]`]+)`?\]\(([^)#]+\.md)\)", re.MULTILINE)
@@ -34,12 +36,12 @@ def navigation() -> list[Any]:
 
 
 def _entries(index: str, directory: Path) -> list[Any]:
-    """Return the pages that an index lists. A linked README.md is the index of a subsection."""
+    """Return the pages that an index lists. A linked index becomes a subsection."""
     entries: list[Any] = []
     for title, link in _PAGE_LINK.findall(index):
         page = directory / link
         path = page.relative_to(DOCS).as_posix()
-        is_index = page.name == "README.md"
+        is_index = page.name in INDEX_NAMES
         entries.append(
             {title: [path, *_entries(page.read_text(encoding="utf-8"), page.parent)] if is_index else path}
         )

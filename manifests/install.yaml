@@ -5993,7 +5993,7 @@ data:
         {
           "id": 17,
           "type": "timeseries",
-          "title": "Upload backlog",
+          "title": "Unprotected bytes",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 16, "y": 31},
           "fieldConfig": {"defaults": {"unit": "bytes", "min": 0}, "overrides": []},

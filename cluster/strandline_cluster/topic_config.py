@@ -357,7 +357,7 @@ TABLE = (
         "flush.messages",
         ConfigType.LONG,
         str(LONG_MAX),
-        "Has no effect, because the broker's `flush` mode decides when data reaches the disk, and "
+        "Has no effect, because the broker's sync mode (`flush`) decides when data reaches the disk, and "
         "`Fsync` syncs before every acknowledgement.",
         broker_synonyms=("log.flush.interval.messages",),
         minimum=1,
@@ -367,7 +367,7 @@ TABLE = (
         "flush.ms",
         ConfigType.LONG,
         str(LONG_MAX),
-        "Has no effect, because the broker's `flush` mode decides when data reaches the disk, and "
+        "Has no effect, because the broker's sync mode (`flush`) decides when data reaches the disk, and "
         "`Fsync` syncs before every acknowledgement.",
         broker_synonyms=("log.flush.interval.ms", "log.flush.scheduler.interval.ms"),
         minimum=0,

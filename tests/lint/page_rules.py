@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from docs.build_site import INDEX_NAMES
 from docs.generate import generated_pages
 from tests.lint.repository import Finding, Repository
 
@@ -50,14 +51,14 @@ def long_guides(repository: Repository) -> Iterator[Finding]:
 
 
 def unlisted_pages(repository: Repository) -> Iterator[Finding]:
-    """Report pages in docs/ that no README.md in docs/ links to, because the site's navigation would omit them."""
+    """Report pages in docs/ that no index in docs/ links to, because the site's navigation would omit them."""
     manual = [page for page in repository.pages if page.path.startswith("docs/")]
-    indexes = [page for page in manual if page.location.name == "README.md"]
+    indexes = [page for page in manual if page.location.name in INDEX_NAMES]
     listed = {index.location.parent / link for index in indexes for link in _LINK.findall(index.text)}
     for page in manual:
         if page.location not in listed and page.path != "docs/README.md":
             yield Finding(
-                page.path, 1, "add this page to docs/README.md, or to the README.md of its directory"
+                page.path, 1, "add this page to docs/README.md, or to the index page of its section"
             )
 
 

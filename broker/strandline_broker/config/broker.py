@@ -453,7 +453,8 @@ class BrokerConfig(TieringConfig):
     # Durability and the log
     flush: str = key(
         "Fsync",
-        "When a record counts as written: `Fsync` when the disk has it, `Replicated` when the in-sync replicas have it in "
+        "Sync mode. A record is written with `Fsync` when the disk has it, "
+        "and with `Replicated` when the in-sync replicas have it in "
         "memory, as in Kafka.",
         choices=("Fsync", "Replicated"),
     )

@@ -125,7 +125,7 @@ class _Address(NamedTuple):
     type=click.Choice(["Fsync", "Replicated"]),
     default="Fsync",
     show_default=True,
-    help="Acknowledge records once they are on disk (Fsync) or in memory (Replicated).",
+    help="Sync mode: acknowledge records when on disk (Fsync) or in memory (Replicated).",
 )
 @click.option(
     "--racks",

@@ -98,7 +98,7 @@ def list_bucket(
     output: str,
     as_json: bool,
 ) -> None:
-    """List clusters, topics and partitions: offsets, segments, bytes, times, manifests, claims."""
+    """List clusters, topics and partitions: offsets, segments, bytes, times, partition manifests, claims."""
     from strandline_cli.restore.source import describe
     from strandline_tiered.reading.inspection import read_overview
     from strandline_tiered.restore.cluster_catalog import read_stored_cluster
@@ -143,9 +143,10 @@ def verify(
 ) -> None:
     """Check that the bucket has all its objects, and that they are intact. Exits with 1 if any is damaged.
 
-    Every manifest, page, topic manifest, snapshot of group offsets and restore point is read. For segments, only the size
-    and footer are checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders
-    upload segments before publishing them. It is safe to run this while brokers are running.
+    Every partition manifest, page, topic manifest, snapshot of group offsets and restore point is read. For
+    segments, only the size and footer are checked unless you pass --deep. Unreferenced objects are listed but
+    are not damage, because leaders upload segments before publishing them. It is safe to run this while brokers
+    are running.
 
     An object that a broker's inventory names must exist, and a running cluster's restore point must not be overdue.
     With --as-of, each cluster must also have a restore point and a cluster record of that time.
@@ -178,10 +179,10 @@ def verify(
     else:
         click.echo(
             f"{plural(totals.topics, 'topic')}, {plural(totals.partitions, 'partition')}: "
-            f"{plural(totals.manifests, 'manifest')}, {plural(totals.pages, 'page')}, "
+            f"{plural(totals.manifests, 'partition manifest')}, {plural(totals.pages, 'page')}, "
             f"{plural(totals.segments, 'segment')}, {plural(totals.offsets, 'snapshot')} of group offsets; "
             f"{plural(totals.unreferenced, 'object')} that "
-            f"no manifest names; {totals.damaged} damaged"
+            f"no partition manifest names; {totals.damaged} damaged"
         )
     sys.exit(1 if totals.damaged else 0)
 
@@ -192,10 +193,10 @@ def verify(
 @_topic_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_json: bool) -> None:
-    """Report the objects that no manifest needs, without deleting them.
+    """Report the objects that no partition manifest needs, without deleting them.
 
     Only a partition's leader can distinguish garbage from objects that are about to be published. It deletes garbage
-    every tiering_scrub_interval_ms, after it has written its own manifest and found no successor.
+    every tiering_scrub_interval_ms, after it has written a partition manifest and found no successor.
     """
     from strandline_tiered.reading.inspection import report_leftovers
 
@@ -211,7 +212,7 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     count, total_bytes = asyncio.run(run())
     if not as_json:
         click.echo(
-            f"{plural(count, 'object')}, {size(total_bytes)}, that no manifest needs; nothing was deleted, "
+            f"{plural(count, 'object')}, {size(total_bytes)}, that no partition manifest needs; nothing was deleted, "
             "because the leaders delete them"
         )
 
@@ -320,7 +321,7 @@ def restore(
 
 
 def _print_leftover(leftover: dict[str, Any]) -> None:
-    """Print an object that no manifest needs.
+    """Print an object that no partition manifest needs.
 
     Its field "waitsFor" says what must happen before the leader may delete it. It is empty if the next scrub may do so.
     """
@@ -366,7 +367,7 @@ def _topic_state(topic: TopicOverview) -> str:
         return f"its topic manifest cannot be read: {topic.problem}"
     manifest = topic.manifest
     if manifest is None:
-        return "no topic manifest yet"
+        return "no topic manifest in the bucket yet"
     state = f"{plural(manifest.partitions, 'partition')}, {plural(manifest.replicas, 'replica')}"
     if manifest.deleted_at_ms is not None:
         return f"deleted at {time_of(manifest.deleted_at_ms)}"

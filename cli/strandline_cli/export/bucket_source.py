@@ -105,7 +105,7 @@ class BucketSource:
             has_objects = True
             if isinstance(keys.parse(info.key), SegmentName):
                 raise CommandError(
-                    f"{keys.prefix} has segments but no manifest; try again if its first upload is running, "
+                    f"{keys.prefix} has segments but no partition manifest; try again if its first upload is running, "
                     f"or {_VERIFY_HINT}"
                 )
         if not has_objects:
@@ -220,7 +220,8 @@ class _StoredPartition:
         manifest = await _load_manifest(self._store, self._keys)
         if manifest is None:
             raise CommandError(
-                f"{self._keys.prefix} no longer has a manifest; unless the topic was deleted and purged, {_VERIFY_HINT}"
+                f"{self._keys.prefix} no longer has a partition manifest; "
+                f"unless the topic was deleted and purged, {_VERIFY_HINT}"
             )
         self._log = self._reader.log_of(self._keys, manifest)
         return self._log

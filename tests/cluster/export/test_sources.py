@@ -225,7 +225,7 @@ def test_a_damaged_bucket_is_an_error(play):
         objects[key] = objects[key][:100] + b"!" + objects[key][101:]
         with pytest.raises(MissingRecordsError, match=r"offsets 0 to \d+ .* checksum"):
             await place.values()
-        for suffix, message in ((".manifest", "no manifest"), ((".seg", ".claim"), "no objects")):
+        for suffix, message in ((".manifest", "no partition manifest"), ((".seg", ".claim"), "no objects")):
             for key in [key for key in objects if f"/{TOPIC}-" in key and key.endswith(suffix)]:
                 del objects[key]
             with pytest.raises(CommandError, match=message):

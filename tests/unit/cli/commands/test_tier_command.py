@@ -100,7 +100,7 @@ def test_ls_says_what_cannot_be_read_and_when_nothing_is_there(bucket: Path, tmp
 def test_verify_names_damage_and_exits_with_1(bucket: Path) -> None:
     result = tier("verify", "--bucket", str(bucket))
     assert result.exit_code == 0, result.output
-    assert "1 manifest, 0 pages, 2 segments, 1 snapshot of group offsets" in result.output
+    assert "1 partition manifest, 0 pages, 2 segments, 1 snapshot of group offsets" in result.output
     file = next(bucket.glob("*/topics/orders-*/0/00000000000000000020-*.seg"))
     file.write_bytes(file.read_bytes()[:-10])
     result = tier("verify", "--bucket", str(bucket), "--deep")

@@ -49,7 +49,7 @@ function totals(app, summary, topic) {
     [app.isConsole ? "Records" : "Offsets", isComplete ? compact(sum(topic.partitions, recordsOf)) : UNKNOWN, isKnown(summary.received) && `${rate(summary.received)} written`],
     ["Partitions", number(summary.leaders.length), replicas && `${plural(replicas, "replica")} each`],
     isKnown(summary.volumeBytes) && ["On volumes", bytes(summary.volumeBytes), "all replicas"],
-    app.overview.tiered && ["In the bucket", bytes(summary.bucketBytes), `${bytes(summary.unprotectedBytes)} pending`],
+    app.overview.tiered && ["In the bucket", bytes(summary.bucketBytes), `${bytes(summary.unprotectedBytes)} unprotected`],
     app.isConsole && ["Retention", policy === "compact" ? "Compacted" : sentence(settingInUnits("retention.ms", settings["retention.ms"]) ?? UNKNOWN), policy && `cleanup policy ${policy}`],
   );
 }

@@ -46,7 +46,7 @@ export function topicsView(app) {
           withStatus && measure("Read", "sent", rate, true),
           withStatus && measure("On volumes", "volumeBytes", bytes, app.isConsole),
           overview.tiered && measure("In the bucket", "bucketBytes", bytes, true),
-          overview.tiered && measure("Pending upload", "unprotectedBytes", bytes, true),
+          overview.tiered && measure("Unprotected", "unprotectedBytes", bytes, true),
         ],
       }),
       counts.error && h("p.footnote", `The records cannot be counted: ${counts.error.message}.`),
@@ -89,6 +89,6 @@ function totals(overview) {
     withStatus && ["Written", rate(total("received")), sparkline(samplesOf("received"))],
     withStatus && ["Read", rate(total("sent")), sparkline(samplesOf("sent"))],
     withStatus && ["On volumes", bytes(total("volumeBytes")), "all replicas"],
-    overview.tiered && ["In the bucket", bytes(total("bucketBytes")), `${bytes(total("unprotectedBytes"))} pending`],
+    overview.tiered && ["In the bucket", bytes(total("bucketBytes")), `${bytes(total("unprotectedBytes"))} unprotected`],
   );
 }
