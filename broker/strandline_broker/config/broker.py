@@ -454,8 +454,7 @@ class BrokerConfig(TieringConfig):
     flush: str = key(
         "Fsync",
         "Sync mode. A record is written with `Fsync` when the disk has it, "
-        "and with `Replicated` when the in-sync replicas have it in "
-        "memory, as in Kafka.",
+        "and with `Replicated` when the in-sync replicas have it in memory, as in Kafka.",
         choices=("Fsync", "Replicated"),
     )
     log_scrub_interval_ms: int = key(

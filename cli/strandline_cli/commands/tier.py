@@ -98,7 +98,7 @@ def list_bucket(
     output: str,
     as_json: bool,
 ) -> None:
-    """List clusters, topics and partitions: offsets, segments, bytes, times, partition manifests, claims."""
+    """List the clusters, topics and partitions in the bucket, with their offsets, sizes and times."""
     from strandline_cli.restore.source import describe
     from strandline_tiered.reading.inspection import read_overview
     from strandline_tiered.restore.cluster_catalog import read_stored_cluster
