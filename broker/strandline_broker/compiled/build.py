@@ -137,7 +137,7 @@ def _generate_hot_modules(scratch: Path) -> list[Extension]:
                 ["--config-file", str(config), *sources],
                 group_name="strandline_hot",
                 multi_file=True,
-                opt_level="2",
+                opt_level="1",  # level 2 takes much longer, and most time is spent outside this code
                 debug_level="0",
                 target_dir=str(scratch / "generated"),
             )

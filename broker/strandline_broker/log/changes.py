@@ -54,7 +54,7 @@ def attempt(job: Callable[[], object], attempts: int = ATTEMPTS) -> OSError | No
     A shortage of file descriptors says nothing about the disk and loses no data, so the job is then tried again, up to
     `attempts` times in all. Any exception other than an OSError is logged and returned as an OSError.
     """
-    for retries_left in reversed(range(attempts)):
+    for retries_left in range(attempts - 1, -1, -1):
         try:
             job()
         except OSError as error:

@@ -47,7 +47,6 @@ from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
 from strandline_broker.replica.follower_session import FollowerSession
 from strandline_broker.replica.remote import TailState
-from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 from strandline_broker.wire.fetch_client import decode_fetch_response, encode_fetch_request
@@ -311,10 +310,10 @@ class LeaderFetcher:
     Most partitions are idle, so a round does not visit all of them. It works from collections of the partitions that need
     attention. The dicts without values are ordered sets.
 
-    The task waits on one event, `_wake`, in two places: in `_until_durable` for syncs, and in `_pause` when it has nothing
-    to fetch or is about to reconnect. The event only means that something may have changed, so the task clears it before
-    it waits and checks its state afterwards. It is set when a partition is added or removed, a sync ends or takes too
-    long, or a delay ends early or is replaced. It does not interrupt a request in flight.
+    The task waits in two places: in `_until_durable` for syncs, and in `_pause` when it has nothing to fetch or is about
+    to reconnect. `_wake` ends either wait. It only means that something may have changed, so the task checks its state
+    afterwards. It is called when a partition is added or removed, a sync ends, the wait reaches its deadline, or a delay
+    ends early or is replaced. It does not interrupt a request in flight.
     """
 
     def __init__(
@@ -373,8 +372,9 @@ class LeaderFetcher:
         self._slow: set[FetchKey] = set()
         # Partitions whose fetch entry will change when a thread has finished.
         self._awaiting_disk: list[FetchKey] = []
-        self._wake = asyncio.Event()
-        self._sync_deadline = Deadline(loop, self._wake.set)
+        # What the task awaits in its current or last wait.
+        self._woken: asyncio.Future[None] | None = None
+        self._wait_deadline = Deadline(loop, self._wake)
         self._failure_logged = False
 
     def __len__(self) -> int:
@@ -396,11 +396,11 @@ class LeaderFetcher:
         self._changed[followed.key] = None
         if self._room is not None:
             self._room.follow(partition, partial(self._room_granted, followed))
-        partition.watch_syncs(self._wake.set)
+        partition.watch_syncs(self._wake)
         if partition.wants_sync:
             self._unsynced[followed.key] = None
             partition.log.sync_soon()
-        self._wake.set()
+        self._wake()
 
     def unfollow(self, key: FetchKey) -> None:
         """Stop replicating a partition."""
@@ -414,7 +414,7 @@ class LeaderFetcher:
         self._seals.pop(key, None)
         self._slow.discard(key)
         self._dropped[key] = None
-        self._wake.set()
+        self._wake()
 
     def request_seal(self, key: FetchKey, offset: int) -> None:
         """See `Fetchers.request_seal`."""
@@ -432,7 +432,7 @@ class LeaderFetcher:
         try:
             await self._run()
         finally:
-            self._sync_deadline.close()
+            self._wait_deadline.close()
             self._bootstraps.close()
 
     async def _run(self) -> None:
@@ -463,8 +463,18 @@ class LeaderFetcher:
 
     async def _pause(self, seconds: float) -> None:
         """Wait for `seconds`, or until the fetcher is woken."""
-        self._wake.clear()
-        await wait_for_event(self._wake, seconds)
+        self._wait_deadline.set(self._loop.time() + seconds)
+        await self._next_wakeup()
+        self._wait_deadline.clear()
+
+    def _next_wakeup(self) -> asyncio.Future[None]:
+        """Return a future that the next `_wake` completes. An event would cost more, in every round with `Fsync`."""
+        self._woken = self._loop.create_future()
+        return self._woken
+
+    def _wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
 
     def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
         """Return (topic id, index, first local offset) for each partition in `_holding` that still has holds.
@@ -599,9 +609,8 @@ class LeaderFetcher:
         """
         deadline = self._loop.time() + _SLOW_SYNC_S
         # Fire slightly late, so that the deadline has passed at any clock resolution.
-        self._sync_deadline.set(deadline + 0.001)
+        self._wait_deadline.set(deadline + 0.001)
         while True:
-            self._wake.clear()
             for key in list(self._unsynced):
                 followed = self._followed[key]
                 if followed.partition.log.failed:
@@ -616,8 +625,8 @@ class LeaderFetcher:
                     self._delay(self._followed[key], math.inf)
                 self._slow.update(self._unsynced)
                 break
-            await self._wake.wait()
-        self._sync_deadline.clear()
+            await self._next_wakeup()
+        self._wait_deadline.clear()
 
     def _mark_synced(self, followed: _Followed) -> None:
         del self._unsynced[followed.key]
@@ -690,7 +699,7 @@ class LeaderFetcher:
         if followed.awaits_room and followed.key not in self._slow:
             followed.awaits_room = False
             followed.delayed_until = 0.0
-            self._wake.set()
+            self._wake()
 
     def _resume_delayed(self) -> int:
         """Resume the partitions whose delay has expired. Return the maximum wait (ms) of the next Fetch."""
@@ -949,13 +958,13 @@ class LeaderFetcher:
         followed.reset_backoff()
         followed.delayed_until = 0.0
         self._changed[followed.key] = None
-        self._wake.set()
+        self._wake()
 
     def _retry_later(self, followed: _Followed) -> None:
         self._counters.postponed_fetches += 1
         if self._followed.get(followed.key) is followed:
             self._delay(followed, self._settings.backoff_s)
-            self._wake.set()
+            self._wake()
 
 
 class _Followed:
