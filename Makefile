@@ -60,12 +60,12 @@ $(TOOLS): pyproject.toml $(SCANNER)
 	$(call install,[dev])
 
 PACKAGED := $(shell find library cli operator broker cluster tiered crds -type f ! -name '*.pyc' ! -name '*.so' ! -path '* *')
-SITE_PACKAGES = -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
 $(COMPILED_STAMP): $(TOOLS) hatch_build.py $(PACKAGED)
 	@echo 'compiling Strandline into $(COMPILED_VENV); this takes several minutes'
 	@$(VENV)/bin/python -m venv --clear --without-pip $(COMPILED_VENV)
 	@STRANDLINE_COMPILE=1 $(VENV)/bin/pip --python $(COMPILED_VENV)/bin/python install --quiet --disable-pip-version-check --no-deps .
-	@$(VENV)/bin/python $(SITE_PACKAGES) > "$$($(COMPILED_VENV)/bin/python $(SITE_PACKAGES))/dependencies.pth"
+	@$(VENV)/bin/python -c 'import sysconfig; print("import site; site.addsitedir(%a)" % sysconfig.get_path("purelib"))' \
+	  > "$$($(COMPILED_VENV)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/dependencies.pth"
 	@touch $@
 
 # What a target needs that only runs the product.

@@ -647,7 +647,7 @@ spec:
                 flush:
                   description: >-
                     When a write is acknowledged. Fsync waits until the record is on disk. Replicated waits until it is
-                    in memory on min.insync.replicas brokers, as Apache Kafka does.
+                    in memory on every in-sync replica, as Apache Kafka does.
                   type: string
                   enum: [Fsync, Replicated]
                   default: Fsync
