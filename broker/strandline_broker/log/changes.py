@@ -256,17 +256,21 @@ class FileChanges:
             result = _SKIPPED
             try:
                 if self.error is None:
-                    error = attempt(step.job)
-                    result = _Result(step, error)
-                    if step.failed is None:
-                        # Without a handler, an error stops the queue. Keep an error that `cancel` has set during the job.
-                        self.error = self.error or error
+                    result = self._run_step(step)
             finally:
                 with _progress:
                     self._results.append(result)
                     self._ran += 1
                     self._is_running = False
                     _progress.notify_all()
+
+    def _run_step(self, step: _Step) -> _Result:
+        error = attempt(step.job)
+        # Without a handler, an error stops the queue. Keep an error that `cancel` has set during the job. This test cannot
+        # be in `run`, because compiled code raises TypeError if a field that it has seen as None has changed.
+        if error is not None and step.failed is None and self.error is None:
+            self.error = error
+        return _Result(step, error)
 
     def run_next(self) -> None:
         """Run the next portion of the queue for `FileWorker`. Blocks.

@@ -523,10 +523,15 @@ class Segment:
     def max_timestamp(self) -> int:
         """The largest timestamp in the segment, -1 for none."""
         if self._max_timestamp is None:
-            # Using `time_index` may rebuild the indexes, which sets both fields itself. Hence the second test.
-            timestamp, offset = self.time_index.last_entry
-            if self._max_timestamp is None:
-                self._max_timestamp, self._max_timestamp_offset = timestamp, offset
+            return self._load_max_timestamp()
+        return self._max_timestamp
+
+    def _load_max_timestamp(self) -> int:
+        # Using `time_index` may rebuild the indexes, which sets both fields itself. The second test needs a method of its
+        # own, because compiled code raises TypeError if a field that it has seen as None has changed.
+        timestamp, offset = self.time_index.last_entry
+        if self._max_timestamp is None:
+            self._max_timestamp, self._max_timestamp_offset = timestamp, offset
         return self._max_timestamp
 
     @property
