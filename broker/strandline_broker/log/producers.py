@@ -77,6 +77,7 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import SNAPSHOT_SUFFIX, file_name
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import ALL_SETTLED, AbortedTransaction, Transactions
+from strandline_broker.seams.preemption import preemptible
 from strandline_broker.wire.batch import (
     CONTROL_FLAG,
     MAX_SEQUENCE,
@@ -838,7 +839,7 @@ def encode(entries: Iterable[ProducerEntry]) -> bytes:
     last_offsets = sorted(entry.last_offset for entry in entries if len(entry.batches) > 1)
     offsets_of_recent_writers = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
     body = bytearray()
-    for entry in entries:
+    for entry in preemptible(entries):
         last_batch = entry.batches[-1] if entry.batches else _NO_BATCH
         if last_batch.last_offset in offsets_of_recent_writers:
             for batch in entry.batches[:-1]:
@@ -873,7 +874,7 @@ def decode(data: bytes) -> list[ProducerEntry]:
     if count < 0 or len(data) != _HEADER.size + count * _ENTRY.size:
         raise CorruptSnapshot(f"{count} entries in {len(data)} bytes")
     entries: list[ProducerEntry] = []
-    for row in _ENTRY.iter_unpack(memoryview(data)[_HEADER.size :]):
+    for row in preemptible(_ENTRY.iter_unpack(memoryview(data)[_HEADER.size :])):
         producer_id, epoch, sequence, offset, delta, timestamp, coordinator_epoch, txn_first_offset = row
         # Consecutive rows of one producer are its batches, oldest first. Each row replaces the entry built so far.
         earlier_batches: tuple[ProducerBatch, ...] = ()
