@@ -140,7 +140,9 @@ class Tasks:
 
 def name_of(work: Work | Coroutine[object, object, None]) -> str:
     """Return the qualified name of a function or coroutine, such as `IsrKeeper.run`."""
-    qualified_name: str = getattr(work, "__qualname__", type(work).__name__)
+    # A compiled async method has its qualified name in `__name__`.
+    name = getattr(work, "__name__", type(work).__name__)
+    qualified_name: str = getattr(work, "__qualname__", name)
     # A nested function is named without the function that contains it.
     return qualified_name.split("<locals>.")[-1]
 
