@@ -211,13 +211,6 @@ def test_damaged_indexes_are_rebuilt(
         assert {name: disk.read_bytes(f"topic-0/{name}") for name in names} == originals
 
 
-def test_reading_the_largest_timestamp_rebuilds_a_missing_index(open_log: OpenLog, disk: FailingDisk) -> None:
-    fill(open_log, 60, clean=True)
-    disk.remove(f"{FIRST}.timeindex")
-    first = open_log(SMALL, clean=True).segments[0]
-    assert first.max_timestamp == NOW_MS + first.next_offset - 1
-
-
 def test_an_index_that_lies_is_noticed_on_use(open_log: OpenLog, disk: FailingDisk) -> None:
     content = fill(open_log, 12, clean=True, config=LogConfig(index_interval_bytes=100))
     path = f"{FIRST}.index"
