@@ -16,6 +16,7 @@ import contextlib
 import hashlib
 import importlib
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -72,6 +73,10 @@ ignore_missing_imports = True
 follow_imports = silent
 cache_dir = {scratch}/mypy
 """
+# In mypyc's listing of its operations: a field that is read as None, or code that mypy takes for unreachable.
+_STALE_NARROWING: Final = re.compile(
+    r"(r\d+) = (?:borrow )?\w+\.\w+\n(?:.*\n){0,2}.* = unbox\(None, \1\)|RuntimeError\(.*unreachable"
+)
 _MAX_COMPILERS: Final = 8
 """The most C compilers that run at once. Each needs several hundred megabytes."""
 
@@ -143,10 +148,25 @@ def _generate_hot_modules(scratch: Path) -> list[Extension]:
             )
     except SystemExit as error:
         raise CompileError("mypyc has rejected the hot modules") from error
+    reject_stale_narrowing((scratch / "generated" / "ops.txt").read_text(encoding="utf-8"))
     for extension in extensions:
         # mypyc turns warnings into errors, so each new warning of a C compiler would break the installation.
         extension.extra_compile_args = [*extension.extra_compile_args, "-Wno-error"]
     return extensions
+
+
+def reject_stale_narrowing(operations: str) -> None:
+    """Raise CompileError if a function in mypyc's listing relies on a field that a call or a thread may have changed.
+
+    After `if self.error is None: self.run()`, mypy still takes `self.error` for None. Compiled code would raise TypeError
+    when it reads any other value there, which usually happens only on a rare path.
+    """
+    for function in operations.split("\ndef "):
+        if _STALE_NARROWING.search(function):
+            name, _, _ = function.partition("(")
+            raise CompileError(
+                f"{name} reads a field that mypy has narrowed; move the first test or assignment into another function"
+            )
 
 
 def _build_binaries(extensions: list[Extension], scratch: Path) -> list[str]:

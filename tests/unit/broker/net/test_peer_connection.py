@@ -158,7 +158,8 @@ def test_responses_may_be_split_anywhere(bodies: list[int], cuts: list[int], tag
             assert not answer.readonly
         for number, frame in enumerate(stream.requests(), 1):
             header = decode_request_header(memoryview(frame))
-            assert header[:4] == (FETCH, VERSION, number, "us")
+            assert (header.api_key, header.api_version) == (FETCH, VERSION)
+            assert (header.correlation_id, header.client_id) == (number, "us")
             assert frame[header.body_offset :] == b"request %d" % number
         connection.close()
 
