@@ -51,7 +51,7 @@ define install
 endef
 
 # The installation compiles the record scanner if it can, so it is repeated when the scanner changes.
-SCANNER := $(wildcard broker/strandline_broker/wire/scanner_source.p*) broker/strandline_broker/compiled/build.py
+SCANNER := $(wildcard broker/strandline_broker/wire/scanner_source.p* broker/strandline_broker/compiled/build.py)
 
 $(PRODUCT): pyproject.toml $(SCANNER)
 	$(call install)
@@ -59,11 +59,18 @@ $(PRODUCT): pyproject.toml $(SCANNER)
 $(TOOLS): pyproject.toml $(SCANNER)
 	$(call install,[dev])
 
-PACKAGED := $(shell find library cli operator broker cluster tiered crds -type f ! -name '*.pyc' ! -name '*.so' ! -path '* *')
-$(COMPILED_STAMP): $(TOOLS) hatch_build.py $(PACKAGED)
+PACKAGED := $(shell find pyproject.toml $(wildcard hatch_build.py library cli operator broker cluster tiered crds) \
+  -type f ! -name '*.pyc' ! -name '*.so' ! -path '* *')
+# The compilation needs nothing from .venv, so it can run while .venv is created. An existing .venv
+# decides the version of Python.
+$(COMPILED_VENV)/.product: $(PACKAGED)
 	@echo 'compiling Strandline into $(COMPILED_VENV); this takes several minutes'
-	@$(VENV)/bin/python -m venv --clear --without-pip $(COMPILED_VENV)
-	@STRANDLINE_COMPILE=1 $(VENV)/bin/pip --python $(COMPILED_VENV)/bin/python install --quiet --disable-pip-version-check --no-deps .
+	@$(if $(wildcard $(TOOLS) $(PRODUCT)),$(VENV)/bin/python,$(PYTHON)) -m venv --clear $(COMPILED_VENV)
+	@STRANDLINE_COMPILE=1 $(COMPILED_VENV)/bin/pip install --quiet --disable-pip-version-check --no-deps .
+	@$(COMPILED_VENV)/bin/pip uninstall --quiet --quiet --yes pip setuptools
+	@touch $@
+
+$(COMPILED_STAMP): $(TOOLS) $(COMPILED_VENV)/.product
 	@$(VENV)/bin/python -c 'import sysconfig; print("import site; site.addsitedir(%a)" % sysconfig.get_path("purelib"))' \
 	  > "$$($(COMPILED_VENV)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/dependencies.pth"
 	@touch $@

@@ -45,9 +45,10 @@ def _is_bound_at_compile_time(owner: object, name: str) -> bool:
 def _is_inlined(owner: ModuleType | type, name: str) -> bool:
     """Return whether a hot module can read a `Final` constant as `owner.name`, which mypyc replaces with the value.
 
-    After `from owner import name`, a hot module misses the patch in both forms alike.
+    After `from owner import name`, a hot module misses the patch in both forms alike. No module reads another
+    module's private names.
     """
-    if "Final" not in str(inspect.get_annotations(owner).get(name)):
+    if name.startswith("_") or "Final" not in str(inspect.get_annotations(owner).get(name)):
         return False
     return any(value is owner for module in _hot_modules() for value in vars(module).values())
 

@@ -14,7 +14,10 @@ PAGE = "docs/guides/application-tests.md"
 def test_the_fixtures_serve_the_example_test(tmp_path: Path) -> None:
     for name in ("conftest.py", "test_orders.py"):
         (tmp_path / name).write_text(listing(PAGE, name))
-    done = run(tmp_path, "PYTEST_ADDOPTS= PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 pytest -q -W error --basetemp tmp")
+    done = run(
+        tmp_path,
+        "PYTEST_ADDOPTS= PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -q -W error --basetemp tmp",
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "1 passed" in done.stdout
     assert list(tmp_path.glob("tmp/strandline0/data/broker-0/broker.log"))
