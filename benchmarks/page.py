@@ -67,17 +67,9 @@ For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `
 _HEADLINE_LABELS = (FSYNC.label, REPLICATED.label, KAFKA.label)
 _HEADLINES = (
     ("production", "small_cores", "CPU, 20 producers, 300 records/s"),
-    ("production", "small_p99_ms", "end-to-end p99 latency under that load"),
     ("production", "services_cores", "CPU, 20 producers, 1,000 records/s"),
-    ("production", "services_p99_ms", "end-to-end p99 latency under that load"),
     ("production", "bulk_cores", "CPU, one producer, 5 MB/s"),
-    ("production", "bulk_p99_ms", "end-to-end p99 latency under that load"),
     ("production", "services_rss_mb", "memory of a broker"),
-    ("overload-deep", "p99_ms", "bystander's p99 latency during a flood of requests"),
-    ("replay", "p99_ms", "bystander's p99 latency during a replay from a slow volume"),
-    ("storm", "p99_ms", "bystander's p99 latency while 2,000 clients log in"),
-    ("dirty", "p99_ms", "bystander's p99 latency while writes exceed the volume's speed"),
-    ("failover", "kill_median_s", "failover after `kill -9` of a leader"),
 )
 _FLUSH_MODES = (FSYNC.label, REPLICATED.label)
 _SIZING = (

@@ -33,7 +33,8 @@ EXPERIMENT = Experiment(
         "\n\n"
         f"Kafka first warms up for {production.JVM_WARM_UP_S // 60} minutes, and has its default durability in both "
         f"columns. New clients send to each cluster for {WARM_UP_S} s before the first round. "
-        "The standard error describes the rounds of one run, and not the difference between two starts."
+        "The standard error describes the rounds of one run, and not the difference between two starts. "
+        "**Where Kafka's JIT compiler is still busy, Kafka is not fully warm, and the ratio favors Strandline.**"
     ),
     rows=(
         *(row for load in production.LOADS for row in _rows(load.name)),

@@ -61,7 +61,6 @@ def test_each_section_names_its_own_form():
     files = page.files(recorded, README, README)
     assert "| 1 |\n\nMeasured with the uncompiled form on Python 3.11.2." in files["benchmarks.md"]
     assert "| 2 |\n\nMeasured with the compiled form on Python 3.13.1." in files["benchmarks.md"]
-    assert "slow volume | uncompiled | ms |" in files["../README.md"]
 
 
 def test_page_chart_and_readme_show_the_recorded_values():
