@@ -332,7 +332,7 @@ def problems(
             # The report is from an earlier flush or phase, so treat the broker as not having reported.
             report = FlushReport()
         if lease is not None and lease.format_version < FORMAT_5:
-            reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"
+            reason = f"broker {broker_id} runs an earlier version that cannot flush to the bucket; finish the upgrade"
             messages.append(describe(reason, _names(broker_duties)) if broker_duties else reason)
         elif not broker_duties or report.covered == broker_duties.coverage:
             continue  # the flush does not wait for this broker

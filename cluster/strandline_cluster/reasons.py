@@ -291,7 +291,7 @@ class Reason(StrEnum):
         Effect.CHANGE_BLOCKED,
     )
     PAUSED = "Paused", "Remove the annotation strandline.io/paused when you are done.", Effect.WAITING
-    SUSPENDING = "Suspending", "Wait: the brokers are flushing and stopping.", Effect.WAITING
+    SUSPENDING = "Suspending", "Wait: the brokers are flushing to the bucket and stopping.", Effect.WAITING
     SUSPENDED = "Suspended", "Set spec.suspended to false to start the brokers again.", Effect.IDLE
     WAKING = "Waking", "Wait for the brokers; if one does not start, check its pod's events.", Effect.WAITING
     ROLLING_UPDATE = "RollingUpdate", "Wait: brokers restart one after the other.", Effect.CHANGING

@@ -79,6 +79,6 @@ class Records:
         plan = self._reader.plan
         offset_count = sum(map(len, plan.ranges.values()))
         times = [entry.uploaded_at for entry in self.ranges if entry.uploaded_at is not None]
-        age = f", oldest manifest of {min(times):%Y-%m-%dT%H:%M:%SZ}" if times else ""
+        age = f", oldest partition manifest of {min(times):%Y-%m-%dT%H:%M:%SZ}" if times else ""
         size = f"{plural(offset_count, 'offset')} in {plural(len(plan.ranges), 'partition')}"
         return f"<strandline.Records of {plan.snapshot.topic}: {size}{age}>"

@@ -125,8 +125,8 @@ TIER_START: Final = SmallFile(
     names.TIER_LOG_START,
     checkpoints.encode_single_offset,
     checkpoints.decode_single_offset,
-    if_damaged="the log start is 0 until the leader or the manifest supplies it",
-    if_missing="the log start is 0 until the leader or the manifest supplies it",
+    if_damaged="the log start is 0 until the leader or the partition manifest supplies it",
+    if_missing="the log start is 0 until the leader or the partition manifest supplies it",
 )
 HOLDS: Final = SmallFile(
     names.TIER_HOLDS,

@@ -975,7 +975,7 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_not_loaded_partitions",
         _GAUGE,
-        "Leader partitions whose manifest is not loaded yet. Until it is, the topic's sizes in the bucket are omitted.",
+        "Leader partitions whose partition manifest is not loaded yet. Their topics' sizes in the bucket are omitted.",
         lambda tier: tier.not_loaded,
         "topic",
     ),
@@ -1102,7 +1102,7 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
         "strandline_tier_topic_manifests_pending",
         _GAUGE,
-        "Topics whose manifest this broker has yet to update in the bucket.",
+        "Topics whose topic manifest this broker has yet to update in the bucket.",
         lambda keeper: keeper.topics.pending,
     ),
     _Row(

@@ -894,7 +894,7 @@ class Archiver:
                     store, self.keys, records, self.local_epochs, self.leader_epoch, new_id
                 )
             except ObjectStoreError as error:
-                logger.warning("%r: cannot rebuild the manifest yet: %s", self.partition, error)
+                logger.warning("%r: cannot rebuild the partition manifest yet: %s", self.partition, error)
                 await asyncio.sleep(backoff.next_s())
                 continue
             if self.state.rebuild_from == log_start:

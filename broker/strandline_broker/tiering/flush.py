@@ -156,7 +156,7 @@ class FlushService:
             except LeaseLost:
                 return
             except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
-                logger.warning("the flush cannot continue, retrying: %s", error)
+                logger.warning("the flush to the bucket cannot continue, retrying: %s", error)
                 interval_s = SLOW_POLL_INTERVAL_S
             await asyncio.sleep(interval_s)
 
@@ -198,7 +198,7 @@ class FlushService:
             async with asyncio.timeout(_STOP_TIMEOUT_S):
                 await self._report_later_write(flush_of(self._view.state))
         except (StoreError, TimeoutError) as error:
-            logger.warning("cannot report that clients wrote after the last flush: %r", error)
+            logger.warning("cannot report that clients wrote after the last flush to the bucket: %r", error)
 
     async def _report_later_write(self, flush: FlushState) -> None:
         """Record in a complete, quiescent flush that the bucket no longer has everything, if this broker has newer data."""
@@ -386,7 +386,7 @@ class FlushService:
                 self._store, CLUSTER_STATE, obj, ANNOTATION_FLUSH_STATE, to_annotation(flush)
             )
             if (flush.id, flush.phase) != (former.id, former.phase):
-                logger.info("flush %r: %s", flush.request, flush.phase)
+                logger.info("flush %r to the bucket: %s", flush.request, flush.phase)
 
 
 def _is_new_request(request: str, flush: FlushState) -> bool:

@@ -164,7 +164,7 @@ class BucketRepair:
 
     def note_rebuilt(self, problem: str) -> None:
         """Remember that the next manifest replaces an unusable one."""
-        self._replaced_metadata[ManifestName] = f"the manifest was unusable ({problem})"
+        self._replaced_metadata[ManifestName] = f"the partition manifest was unusable ({problem})"
 
     def note_stored(self, effect: PutClaim | PutManifest) -> None:
         """Report the repair, if this write has replaced an unusable object."""

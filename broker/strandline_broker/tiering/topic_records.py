@@ -245,9 +245,9 @@ class TopicRecorder:
             self.failures += 1
             self._failures[wanted.topic_id] += 1
             if self._failures[wanted.topic_id] == REPORT_AFTER_FAILURES:
-                cause = f"the topic's manifest, which a restore needs, cannot be written: {error}"
+                cause = f"the topic manifest, which a restore needs, cannot be written: {error}"
                 self._problems.report(Kind.UPLOADS_FAILING, cause, (wanted.topic_id, 0), key=_PROBLEM_KEY)
-            logger.warning("cannot write the manifest of topic %s: %s", wanted.topic, error)
+            logger.warning("cannot write the topic manifest of %s: %s", wanted.topic, error)
             return
         problem = self._damage.pop(wanted.topic_id, "")
         if problem:
@@ -262,7 +262,7 @@ class TopicRecorder:
         except ObjectStoreError as error:
             # The older manifests do no harm, and the cleanup after the next write deletes them.
             self.failures += 1
-            logger.info("cannot delete older manifests of topic %s: %s", wanted.topic, error)
+            logger.info("cannot delete older topic manifests of %s: %s", wanted.topic, error)
 
 
 def topics_to_record(

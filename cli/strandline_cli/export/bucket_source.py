@@ -265,7 +265,9 @@ async def _load_manifest(store: ObjectStore, keys: PartitionKeys) -> Manifest | 
             continue  # Its leader has deleted it after the listing, so a newer one exists.
         except FormatError as error:
             raise CommandError(f"{keys.key(name)} is unreadable: {error}; {_VERIFY_HINT}") from None
-    raise CommandError(f"the manifests of {keys.prefix} are replaced faster than they are read; try again")
+    raise CommandError(
+        f"the partition manifests of {keys.prefix} are replaced faster than they are read; try again"
+    )
 
 
 async def _map_partitions(partitions: Iterable[int], request: Callable[[int], Awaitable[T]]) -> dict[int, T]:

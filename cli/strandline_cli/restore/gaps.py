@@ -64,7 +64,7 @@ async def without_unusable_objects(
             current_name = await newest_manifest(store, keys)
             if current_name == partition.manifest.name:
                 return result
-            problem = "the source keeps replacing the manifest"
+            problem = "the source keeps replacing the partition manifest"
         except (FormatError, NoSuchObject) as error:
             problem = str(error)
             if isinstance(error, FormatError):

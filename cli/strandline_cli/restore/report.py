@@ -193,7 +193,7 @@ class Report:
         ]
         if without_manifest:
             yield (
-                f"{plural(len(without_manifest), 'partition')} had segments but no manifest, and came back empty "
+                f"{plural(len(without_manifest), 'partition')} had segments but no partition manifest, and came back empty "
                 f"({first_names(without_manifest)}). Unless the first upload was in progress, the bucket has lost the "
                 "manifest; recover it and restore again"
             )

@@ -284,7 +284,10 @@ class Commit:
         expired = [snapshot for snapshot in applied.expired if snapshot.snapshot_id not in present]
         try:
             # Another engine may be deleting the same files.
-            with table.failures.translated("find unused manifests"), contextlib.suppress(FileNotFoundError):
+            with (
+                table.failures.translated("find unused Iceberg manifests"),
+                contextlib.suppress(FileNotFoundError),
+            ):
                 table.delete_files(expiry.find_unused_files(table.loaded, expired))
         except ProblemError as error:
             table.cleanup_failure = error.problem.message

@@ -212,8 +212,8 @@ async def _flush(
     # Kubernetes creates no pods in a namespace that is being deleted.
     if is_interrupted and not await _is_namespace_deleted(client, namespace):
         message = (
-            "a foreground deletion has stopped the brokers, so they start once more to flush; the deletion finishes "
-            f"within {RESTART_TIMEOUT_S:.0f} s"
+            "a foreground deletion has stopped the brokers, so they start once more to flush to the bucket; "
+            f"the deletion finishes within {RESTART_TIMEOUT_S:.0f} s"
         )
         events.inform("RestartingToFlush", message)
 

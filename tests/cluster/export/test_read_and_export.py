@@ -57,7 +57,7 @@ def bucket(tmp_path_factory):
 def test_each_record_is_a_row_and_each_query_reads_again(bucket):
     orders = strandline.read("orders", bucket=bucket)
     assert [entry[:3] for entry in orders.ranges] == [(0, 0, 0), (1, 0, 5)]
-    assert "5 offsets in 2 partitions, oldest manifest of" in repr(orders)
+    assert "5 offsets in 2 partitions, oldest partition manifest of" in repr(orders)
     table = pa.table(orders)
     assert table.column_names == COLUMNS
     assert list(zip(table["key"].to_pylist(), table["value"].to_pylist(), strict=True)) == RECORDS

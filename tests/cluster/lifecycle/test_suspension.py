@@ -137,7 +137,10 @@ def test_the_flush_of_a_suspension_also_serves_a_deletion_and_a_restore(tmp_path
 
 @pytest.mark.parametrize(
     ("end", "cause"),
-    [("stop", "clients wrote during or after the flush"), ("crash", "a broker did not stop cleanly")],
+    [
+        ("stop", "clients wrote during or after the flush to the bucket"),
+        ("crash", "a broker did not stop cleanly"),
+    ],
 )
 def test_a_write_just_before_the_stop_does_not_count_as_flushed(tmp_path, end, cause):
     async def test():

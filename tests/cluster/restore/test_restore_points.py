@@ -201,7 +201,7 @@ def test_a_partition_whose_manifest_has_vanished_is_not_restored_empty_in_silenc
                 del bucket.objects[key]
             assert (await cluster.restore(bucket)).status["phase"] == "Stalled"
             warnings = (await cluster.restore(bucket, "Newest")).status["warnings"]
-            assert any("segments but no manifest" in text and "(t-1)" in text for text in warnings)
+            assert any("segments but no partition manifest" in text and "(t-1)" in text for text in warnings)
 
     run(test())
 

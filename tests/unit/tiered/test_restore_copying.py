@@ -196,5 +196,5 @@ def test_an_incomplete_copy_is_detected() -> None:
 
     store = Tears()
     store.objects = lost_cluster().objects
-    with pytest.raises(FormatError, match="does not match the manifest"):
+    with pytest.raises(FormatError, match="does not match the partition manifest"):
         restore(store)

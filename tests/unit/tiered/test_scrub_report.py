@@ -54,7 +54,7 @@ def test_objects_that_may_still_be_published_are_deferred() -> None:
     found = look(own, later, ClaimName(6), ManifestName(4, 3))
     assert "the leader of epoch 4" in found[own].waits_for
     assert "the leader of epoch 6" in found[later].waits_for
-    assert "which deletes its own older manifests" in found[ManifestName(4, 3)].waits_for
+    assert "which deletes its own older partition manifests" in found[ManifestName(4, 3)].waits_for
     assert ClaimName(6) not in found
 
 

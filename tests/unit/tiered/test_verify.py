@@ -104,7 +104,7 @@ def test_a_segment_in_the_place_of_another_is_damage() -> None:
     store, _ = bucket()
     store.objects[key_of(store, 20)] = segment(ORDERS.partition(9), 20, 45, 4)[1]
     ((_, said),) = damaged(store)
-    assert "its partition: 9 in the footer, 0 in the manifest" in said
+    assert "its partition: 9 in the footer, 0 in the partition manifest" in said
 
 
 def test_only_a_deep_check_sees_a_flipped_bit_in_the_log() -> None:

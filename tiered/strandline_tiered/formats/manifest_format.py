@@ -125,7 +125,7 @@ def decode_manifest(data: bytes) -> Manifest:
     except FormatError:
         raise
     except ValueError as error:
-        raise FormatError(f"inconsistent manifest: {error}") from error
+        raise FormatError(f"inconsistent partition manifest: {error}") from error
     return manifest
 
 
@@ -167,10 +167,12 @@ def load_page(page: PageRef, data: bytes) -> tuple[Entry, ...]:
     Entries without an origin inherit the origin of the page.
     """
     if len(data) != page.page_bytes or crc32c(data) != page.checksum:
-        raise FormatError(f"{page.name}: its size ({len(data)} bytes) or checksum differs from the manifest")
+        raise FormatError(
+            f"{page.name}: its size ({len(data)} bytes) or checksum differs from the partition manifest"
+        )
     entries = decode_page(data)
     if not page.holds(entries):
-        raise FormatError(f"{page.name} has entries that do not match the manifest")
+        raise FormatError(f"{page.name} has entries that do not match the partition manifest")
     if page.origin:
         return tuple(entry if entry.origin else replace(entry, origin=page.origin) for entry in entries)
     return entries

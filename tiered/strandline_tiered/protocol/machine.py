@@ -378,7 +378,7 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _finish_scrub(state, names, paged, context)
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
             if manifest.name != name:
-                return _stuck(state, f"{name} contains the manifest {manifest.name}")
+                return _stuck(state, f"{name} contains the partition manifest {manifest.name}")
             return _adopt_manifest(state, manifest, context, records_differ=event.records_differ)
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
             # A newer manifest replaced this one after the listing, so list again.

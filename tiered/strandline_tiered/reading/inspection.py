@@ -260,7 +260,11 @@ def leftovers(listing: PartitionListing, manifest: Manifest, referenced: Iterabl
             unneeded.append(Leftover(name, size, blocker))
         elif isinstance(name, ManifestName) and name < manifest.name:
             unneeded.append(
-                Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
+                Leftover(
+                    name,
+                    size,
+                    f"the leader of epoch {epoch}, which deletes its own older partition manifests",
+                )
             )
     return unneeded
 
@@ -287,7 +291,7 @@ async def report_leftovers(
             manifest = await read_manifest(store, listing.keys, listing.manifest)
             referenced = await _read_referenced_names(store, listing.keys, manifest)
         except (FormatError, NoSuchObject) as error:
-            problem = f"a readable manifest and its pages: {error}"
+            problem = f"a readable partition manifest and its pages: {error}"
             report({"key": listing.keys.key(listing.manifest), "size": 0, "waitsFor": problem})
             return
         for name, size, waits_for in leftovers(listing, manifest, referenced):

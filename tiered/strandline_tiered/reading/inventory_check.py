@@ -84,7 +84,7 @@ class MissingObject(NamedTuple):
             return f"the topic manifest of {parsed.topic.topic}"
         partition = f"{parsed.topic.topic}-{parsed.partition}"
         if isinstance(parsed.name, ManifestName):
-            return f"the manifest that lists the records of {partition}"
+            return f"the partition manifest that lists the records of {partition}"
         return f"the snapshot of the group offsets in {partition}"
 
 

@@ -532,7 +532,7 @@ class RemoteReader:
             tail = parse_tail(data, segment.object_bytes)
             if tail.footer.log_bytes != segment.log_bytes:
                 raise FormatError(
-                    f"a log of {tail.footer.log_bytes} bytes, {segment.log_bytes} in the manifest"
+                    f"a log of {tail.footer.log_bytes} bytes, {segment.log_bytes} in the partition manifest"
                 )
             return tail
 

@@ -72,7 +72,7 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
     ):
         if in_footer != in_manifest:
-            yield f"its {field_name}: {in_footer} in the footer, {in_manifest} in the manifest"
+            yield f"its {field_name}: {in_footer} in the footer, {in_manifest} in the partition manifest"
 
 
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
@@ -130,9 +130,9 @@ async def check_deeply(
 
 def _expect_size(entry: Entry, size: int) -> None:
     if size < entry.object_bytes:
-        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the manifest")
+        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the partition manifest")
     if size > entry.object_bytes:
-        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
+        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the partition manifest")
 
 
 def _expect_footer(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:

@@ -298,9 +298,11 @@ class Verifier:
         try:
             manifest = await read_manifest(self._store, keys, name)
         except FormatError as error:
-            result.damage(key, f"damaged manifest, the partition's objects cannot be located: {error}")
+            result.damage(
+                key, f"damaged partition manifest, the partition's objects cannot be located: {error}"
+            )
         except NoSuchObject:
-            result.damage(key, "the manifest was deleted after it was listed")
+            result.damage(key, "the partition manifest was deleted after it was listed")
         else:
             await self._check_parts(keys, manifest, result)
         return result

@@ -69,7 +69,7 @@ class SegmentCopier:
         if not await self.is_intact(keys, entry, target):
             # No manifest references the copy yet. Delete it, or a later run with a shallower check might accept it.
             await self._store.delete([target])
-            raise FormatError(f"{target}: the copy of {source} does not match the manifest")
+            raise FormatError(f"{target}: the copy of {source} does not match the partition manifest")
 
     async def is_intact(self, keys: PartitionKeys, entry: Entry, key: str) -> bool:
         """Whether the object at `key` matches the entry. Raises NoSuchObject, Rejected, Unavailable."""

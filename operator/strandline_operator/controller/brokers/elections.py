@@ -301,8 +301,8 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
             transitions.ElectionResult.OFFLINE: f"no leader for {subject}: no in-sync replica is alive",
             transitions.ElectionResult.ELIGIBLE: f"broker {leader} leads {subject}: an eligible former in-sync replica",
             transitions.ElectionResult.POSSIBLE_LOSS: (
-                f"broker {leader} leads {subject} with a log that may have lost acknowledged records (flush Replicated, "
-                "min.insync.replicas 1)"
+                f"broker {leader} leads {subject} with a log that may have lost acknowledged records "
+                "(sync mode Replicated, min.insync.replicas 1)"
             ),
             transitions.ElectionResult.UNCLEAN: (
                 f"broker {leader} leads {subject} without having been in sync: acknowledged records may be lost "

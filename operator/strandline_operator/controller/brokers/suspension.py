@@ -178,7 +178,9 @@ def _advance_flush(world: World) -> Suspension:
     if status is not None and status.is_complete and status.flush.id != old.earlier_flush:
         return _enter_stopping(world, "")
     reasons = (
-        "; ".join(status.reasons) if status and not status.is_complete else "no broker has started the flush"
+        "; ".join(status.reasons)
+        if status and not status.is_complete
+        else "no broker has started the flush to the bucket"
     )
     if _has_passed(world, old.since_ms, FLUSH_TIMEOUT_MS):
         return _enter_stopping(world, reasons)
@@ -300,7 +302,11 @@ def describe_flush(state: ClusterState | None, suspension: Suspension) -> str:
     """Describe what the bucket of a stopped cluster holds."""
     flush = flush_of(state)
     if not is_flushed(state, suspension):
-        cause = "clients wrote during or after the flush" if flush.id else "no flush has run"
+        cause = (
+            "clients wrote during or after the flush to the bucket"
+            if flush.id
+            else "no flush to the bucket has run"
+        )
         if flush.quiescent and not flush.written_after:
             if suspension.killed:
                 cause = "a broker did not stop cleanly"
@@ -324,7 +330,7 @@ def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]
     if suspension.phase == SuspensionPhase.STOPPING:
         return _instead_of_expected(Problem(Reason.SUSPENDING, "waiting for the brokers to stop"), problems)
     if world.cluster.suspended and not is_paused(world.cluster.meta):
-        message = "the brokers stop after a flush; status.flush shows its progress"
+        message = "the brokers stop after a flush to the bucket; status.flush shows its progress"
         return [
             Problem(Reason.SUSPENDING, message, Effect.DEGRADED if world.live else Effect.WAITING),
             *problems,

@@ -74,7 +74,7 @@ class FlushStatus(NamedTuple):
         if self.problems:
             return self.problems
         if self.flush.phase == PENDING:
-            return ("no broker has started the flush",)
+            return ("no broker has started the flush to the bucket",)
         return (
             f"time ran out in the phase {self.flush.phase}, with {plural(self.pending, 'partition')} left to upload",
         )
