@@ -16,7 +16,7 @@ FORMAT_6: Final = 6
 FORMAT_7: Final = 7
 """Dead letters, counts of lost records, stamps that expose older copies, and the recovery from an older store."""
 FORMAT_8: Final = 8
-"""The grace period of a shorter retention, and group configs that Users declare."""
+"""The retention grace period, declared group configs, counts of skipped records, and the write-back of lost slices."""
 
 FORMAT_VERSION: Final = FORMAT_8
 """The version that this broker announces."""

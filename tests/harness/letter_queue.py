@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import random
 
 from tests.harness.dead_letters import letters_in
 from tests.harness.share_client import REJECT, Ack, acquired
 from tests.harness.share_queue import Queue
+from tests.harness.trio import TOPIC
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
 from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.requeue import run as requeue_run
+from strandline_cli.requeue.report import Report
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 
 NONE = ErrorCode.NONE
@@ -69,3 +75,13 @@ def payloads(written):
 
 def problems(broker):
     return [problem.cause for problem in broker.problems if problem.kind is Kind.DEAD_LETTERS_BLOCKED]
+
+
+async def requeue_jobs(made, endpoint, group, queue=TOPIC, *, is_dry_run=False):
+    """Run `strandline groups requeue`, and return its report."""
+    machines, report = made.machines, Report(lambda _: None)
+    seams = machines.network.of("requeue"), machines.clock, random.Random(0)
+    request = requeue_run.Request(group, queue, TARGET, is_dry_run)
+    with contextlib.closing(Connections("cluster", lambda: endpoint, *seams)) as connections:
+        await requeue_run.requeue(request, connections, endpoint, machines.clock, report)
+    return report

@@ -13,7 +13,6 @@ A `.jsonl` file has the values of an annotation during the recovery that followe
 """
 
 import asyncio
-import contextlib
 import json
 import re
 from pathlib import Path
@@ -21,16 +20,22 @@ from pathlib import Path
 import pytest
 from tests.harness import bootstrapping, older_store
 from tests.harness.archives import read_archive
-from tests.harness.cluster_copies import site
 from tests.harness.dead_letters import letters_in
-from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.group_requests import coordinates
 from tests.harness.in_process import leads, run, until
-from tests.harness.points.cluster import consume
 from tests.harness.share_client import ShareMember
+from tests.harness.stored_clusters import (
+    WRITTEN_WITHIN_S,
+    assert_fields_are_read,
+    assert_no_damage,
+    assert_records,
+    below,
+    bucket_of,
+    disk_of,
+    only_object,
+    opened,
+)
 from tests.harness.trio import ask
-from tests.simulation.store_server import Snapshot
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.append_times import decode_times
@@ -38,68 +43,23 @@ from strandline_broker.log.checksums import is_intact
 from strandline_broker.security.users import ScramMechanism, stored_users
 from strandline_broker.server import volume
 from strandline_broker.share.dead_letters import HOST, PRINCIPAL
-from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 from strandline_cli.mirror import checkpoint
 from strandline_cluster.bucket_conflict import conflict_of
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.group_config import LOST_KEY
-from strandline_cluster.model import KINDS, BrokerLease, ClusterState, FrozenView, Recovery
+from strandline_cluster.model import BrokerLease, ClusterState, FrozenView, Recovery
 from strandline_cluster.user_credentials import entries_of
 from strandline_tiered.formats.keys import parse_key
-from strandline_tiered.reading.verify import Verifier
 from strandline_tiered.restore.cluster_catalog import read_clusters
 
 ARCHIVE = Path(__file__).with_name("data") / "format-7.tar.xz"
-WRITTEN_WITHIN_S = 300
-"""The virtual clock starts again in each test, and must first pass the times in the archive."""
 
 
 @pytest.fixture(scope="module")
 def files():
     return read_archive(ARCHIVE)
-
-
-def below(files, directory):
-    prefix = f"{directory}/"
-    return {name.removeprefix(prefix): data for name, data in files.items() if name.startswith(prefix)}
-
-
-def only_object(files, directory, kind):
-    (body,) = below(files, f"{directory}/store/{kind}").values()
-    return json.loads(body)
-
-
-def bucket_of(files, directory):
-    bucket = MemoryStore()
-    bucket.objects.update(below(files, f"{directory}/bucket"))
-    return bucket
-
-
-def disk_of(files, directory, broker_id=0):
-    disk = SimDisk()
-    disk.restore(below(files, f"{directory}/volumes/{broker_id}"))
-    return disk
-
-
-@contextlib.asynccontextmanager
-async def opened(files, work, directory, bucket=None, brokers=1):
-    """Run the cluster of a directory."""
-    objects = {kind: below(files, f"{directory}/store/{kind}") for kind in KINDS}
-    snapshot = Snapshot(int(files[f"{directory}/store-version"]), objects)
-    disks = {broker_id: disk_of(files, directory, broker_id) for broker_id in range(brokers)}
-    await asyncio.sleep(WRITTEN_WITHIN_S)
-    async with site(work, bucket, brokers=brokers, backup=(snapshot, disks)) as cluster:
-        yield cluster
-
-
-async def assert_records(cluster, *offsets):
-    leader = await cluster.in_sync(len(cluster.brokers))
-    records = await consume(leader, await cluster.made.connect(leader), "t")
-    assert [(seen.offset, seen.value) for seen in records] == [
-        (offset, b"record %d" % offset) for offset in offsets
-    ]
 
 
 async def assert_letter_is_written(cluster, broker):
@@ -216,10 +176,7 @@ def test_frozen_brokers_write_their_view_back(files, tmp_path):
     ("name", "model", "field"), [("frozen-view", FrozenView, "evidence"), ("recovery", Recovery, "hold")]
 )
 def test_every_field_of_an_annotation_is_read(files, name, model, field):
-    texts = files[f"frozen/{name}.jsonl"].decode().splitlines()
-    assert any(json.loads(text).get(field) for text in texts)
-    for text in texts:
-        assert json.loads(model.parse(text).to_annotation()).items() >= json.loads(text).items()
+    assert_fields_are_read(files[f"frozen/{name}.jsonl"], model, field)
 
 
 def test_a_saved_view_has_its_lost_objects(files):
@@ -257,13 +214,7 @@ def test_the_temporary_cluster_skips_its_gap_and_supersedes_nothing(files, tmp_p
 
 @pytest.mark.parametrize("directory", ["original", "temporary"])
 def test_a_deep_verification_finds_no_damage(files, directory):
-    async def test():
-        findings = []
-        totals = await Verifier(bucket_of(files, directory), findings.append, log_check=BatchCheck).run()
-        assert totals.bytes_read
-        assert [finding for finding in findings if finding.is_damage] == []
-
-    run(test())
+    run(assert_no_damage(bucket_of(files, directory)))
 
 
 @pytest.mark.parametrize("mechanism", [ScramMechanism.SHA_256, ScramMechanism.SHA_512])

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 
 import pytest
 from tests.harness.in_process import leads, run
-from tests.harness.letter_queue import CONSENT, TARGET
+from tests.harness.letter_queue import CONSENT, TARGET, requeue_jobs
 from tests.harness.mirrors import site
 from tests.harness.trio import TOPIC
 
 from strandline_broker.share.letters import Header, LetterBuilder, SourceBatches
 from strandline_broker.wire.batch import Record, build_batch, iter_records
 from strandline_cli.client.gaps import Extent
-from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.reset_command import ClusterOptions
 from strandline_cli.commands.group_requeue import _explain_incomplete
 from strandline_cli.export.protocol_source import ProtocolSource
 from strandline_cli.requeue import run as requeue_run
-from strandline_cli.requeue.report import Outcome, Report
+from strandline_cli.requeue.report import Outcome
 from strandline_cli.requeue.writer import JobWriter
 
 TYPE = (("type", b"mail"), ("\udcff", None))
@@ -28,12 +26,7 @@ PROGRESS = f"g.requeue.{TOPIC}"
 
 
 async def requeue(cluster, *, queue=TOPIC, is_dry_run=False):
-    machines, report = cluster.made.machines, Report(lambda _: None)
-    seams = machines.network.of("requeue"), machines.clock, random.Random(0)
-    request = requeue_run.Request("g", queue, TARGET, is_dry_run)
-    with contextlib.closing(Connections("cluster", lambda: cluster.endpoint, *seams)) as connections:
-        await requeue_run.requeue(request, connections, cluster.endpoint, machines.clock, report)
-    return report
+    return await requeue_jobs(cluster.made, cluster.endpoint, "g", queue, is_dry_run=is_dry_run)
 
 
 def outcomes(report):

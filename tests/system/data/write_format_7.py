@@ -78,6 +78,10 @@ async def write_groups(original):
         "errors.deadletterqueue.copy.record.enable": "true",
     }
     await configure_group(client, configs, "workers")
+    await reject_record_2(client)
+
+
+async def reject_record_2(client):
     await asyncio.sleep(1)
     member = ShareMember("worker", group="workers")
     await member.join(client)
