@@ -31,7 +31,7 @@ import click
 
 from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.offsets import name_offsets
-from strandline_cli.client.results import NoResponseError, is_error, result_of
+from strandline_cli.client.results import is_error, result_of
 from strandline_cli.output import warn
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 
@@ -217,8 +217,6 @@ def list_offsets(
     for pause_s in _RETRY_PAUSES_S:
         sleep(pause_s)
         futures |= _request_offsets(admin, [pending], at, TIMEOUT_S, committed=committed)
-        if not all(future.done() for future in futures.values()):
-            raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s")
         pending = [partition for partition, future in futures.items() if is_error(future, *loading)]
         if not pending:
             break
@@ -258,7 +256,7 @@ def known_offsets(
     return {
         partition: future.result().offset
         for partition, future in futures.items()
-        if future.done() and future.exception() is None
+        if future.exception() is None
     }
 
 
@@ -283,7 +281,7 @@ def _group_by_leader(
 def _has_timed_out(future: Future[Any]) -> bool:
     from confluent_kafka import KafkaError
 
-    return not future.done() or is_error(future, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
+    return is_error(future, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
 
 
 def _request_offsets(
@@ -296,8 +294,8 @@ def _request_offsets(
 ) -> dict[Partition, Future[Any]]:
     """Request the offsets of partitions, and return each partition's future after waiting for at most the timeout.
 
-    Each of `batches` is a list of partitions that share one call to librdkafka. A returned future may have failed, or
-    may still be pending.
+    Each of `batches` is a list of partitions that share one call to librdkafka. Every returned future has finished, but
+    may have failed.
     """
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
@@ -314,7 +312,26 @@ def _request_offsets(
         }
     # librdkafka may exceed its timeout while it waits for a leader.
     wait(futures.values(), timeout_s + 1)
-    return futures
+    return {partition: _require_response(future) for partition, future in futures.items()}
+
+
+def _require_response(future: Future[Any]) -> Future[Any]:
+    """Return a finished future, which has failed unless the partition's leader has responded.
+
+    If librdkafka cannot connect to a leader, it reports success with the offset OFFSET_INVALID. Callers would take such a
+    partition for empty.
+    """
+    from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
+
+    if not future.done():
+        error = KafkaError(KafkaError._TIMED_OUT, "no response from the leader")
+    elif future.exception() is None and future.result().offset == OFFSET_INVALID:
+        error = KafkaError(KafkaError._TRANSPORT, "the leader cannot be reached")
+    else:
+        return future
+    failure: Future[Any] = Future()
+    failure.set_exception(KafkaException(error))
+    return failure
 
 
 def resolve(

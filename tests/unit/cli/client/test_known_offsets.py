@@ -5,11 +5,12 @@ from types import SimpleNamespace
 
 import click
 import pytest
-from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 
 from strandline_cli.client import positions
 from strandline_cli.client.admin.topics import topic_ranges
 from strandline_cli.client.positions import Kind, Position, known_offsets, list_offsets, resolve
+from strandline_cli.client.results import NoResponseError
 
 PARTITIONS = [("a", 0), ("a", 1), ("b", 0)]
 
@@ -37,6 +38,19 @@ class Admin:
                 future.set_exception(KafkaException(KafkaError(self.error)))
             else:
                 future.set_result(SimpleNamespace(offset=7))
+        return futures
+
+
+class AdminWithUnreachableLeader(Admin):
+    """As in librdkafka, the partitions of a leader that accepts no connection get OFFSET_INVALID and no error."""
+
+    def __init__(self):
+        super().__init__(error=None)
+
+    def list_offsets(self, requests, **_):
+        futures = {request: Future() for request in requests}
+        for request, future in futures.items():
+            future.set_result(SimpleNamespace(offset=OFFSET_INVALID if request.partition == 1 else 7))
         return futures
 
 
@@ -85,3 +99,15 @@ def test_an_unknown_first_offset_is_not_taken_for_zero(monkeypatch):
     assert "first offset is unknown" in warnings[0]
     with pytest.raises(click.ClickException, match="a-1: "):
         resolve(admin, [("a", 1)], Position(Kind.KAFKA_OFFSET, -1), warnings.append)
+
+
+def test_the_partition_of_an_unreachable_leader_is_unknown_instead_of_empty():
+    admin = AdminWithUnreachableLeader()
+    assert known_offsets(admin, PARTITIONS, "latest") == {("a", 0): 7, ("b", 0): 7}
+    assert list(topic_ranges(admin, admin.topics, ["a", "b"], 1)) == [("b", 0)]
+
+
+@pytest.mark.parametrize("kind", Kind)
+def test_no_position_is_resolved_without_the_leader(kind):
+    with pytest.raises(NoResponseError, match="a-1: the leader cannot be reached"):
+        resolve(AdminWithUnreachableLeader(), PARTITIONS, Position(kind), pytest.fail)
