@@ -24,7 +24,7 @@ from strandline_broker.errors import DecodeError, EncodeError, ErrorCode
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.batch import crc_ok, iter_batches
 from strandline_cli.client import denials, gaps
 from strandline_cli.client.connection import RECORD_TIMEOUT_S
 from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError
@@ -66,6 +66,7 @@ _RARELY_TEMPORARY: Final = frozenset(
     {ErrorCode.CORRUPT_MESSAGE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 )
 _RARELY_TEMPORARY_TIMEOUT_S: Final = 5.0
+_DAMAGE_SEARCH_TIMEOUT_S: Final = 10.0
 
 
 @contextlib.asynccontextmanager
@@ -292,7 +293,7 @@ class ProtocolSource:
                     continue
                 slice_ = _slice_of(snapshot, partition, unread[partition], row)
                 if slice_.offsets:
-                    results[partition] = slice_
+                    results[partition] = _before_damage(slice_)
         return results
 
     async def _fetch(
@@ -350,8 +351,32 @@ class ProtocolSource:
         if may_retry:
             return
         offsets = unread[partition]
+        if error.code in (ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR):
+            offsets = await self._find_unreadable(snapshot, partition, offsets)
         detail = f"fetching offset {offsets.start} gives: {error}; {NEXT_STEPS[Cause.UNAVAILABLE]}"
         raise MissingRecordsError(snapshot.topic, partition, Gap(offsets, Cause.UNAVAILABLE), detail)
+
+    async def _find_unreadable(self, snapshot: Snapshot, partition: int, unread: range) -> range:
+        """Return the unreadable offsets at the start of `unread`, so that the user does not skip readable ones too.
+
+        A broker does not report where damage ends. The search doubles its step until a fetch succeeds, and then bisects.
+        The result may include readable offsets if the search times out, or if several ranges are damaged.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _DAMAGE_SEARCH_TIMEOUT_S
+        last_unreadable, end, step = unread.start, unread.stop, 1
+        while last_unreadable + 1 < end and loop.time() < deadline:
+            offset = min(last_unreadable + step, (last_unreadable + end) // 2)
+            try:
+                results = await self._fetch_round(snapshot, {partition: range(offset, offset + 1)})
+            except MissingRecordsError:
+                break
+            if isinstance(results.get(partition), Slice):
+                end = offset
+            else:
+                last_unreadable = offset
+                step *= 2
+        return range(unread.start, end)
 
 
 def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Slice:
@@ -370,6 +395,27 @@ def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Sl
             raise MissingRecordsError(snapshot.topic, partition, loss, NEXT_STEPS[loss.cause])
     aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
     return Slice(partition, data, offsets, aborts)
+
+
+def _before_damage(slice_: Slice) -> Slice | RequestError:
+    """Return the part of a slice that precedes any damaged batch, or a temporary error if that batch is the first.
+
+    The read then fetches the damaged batch repeatedly, which makes a Strandline broker verify and repair the batch.
+    """
+    data = memoryview(slice_.data)
+    start, stop = slice_.offsets.start, slice_.offsets.stop
+    intact_end = start
+    for position, header in iter_batches(data):
+        if header.base_offset >= stop:
+            break
+        if not crc_ok(data[position : position + header.size]):
+            if intact_end <= start:
+                return RequestError(SIDE, "a batch that fails its checksum", ErrorCode.CORRUPT_MESSAGE)
+            return slice_._replace(offsets=range(start, intact_end))
+        intact_end = header.next_offset
+        if intact_end >= stop:
+            break
+    return slice_
 
 
 def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:

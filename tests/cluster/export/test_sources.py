@@ -108,6 +108,12 @@ class Place:
             await reading
         return caught.value.gap
 
+    def damage_on_volume(self, number):
+        """Flip one bit of the record with this number."""
+        value = b"%300d" % number
+        (inode,) = (inode for _, inode in self.site.made.disk(0).files() if value in inode.data)
+        inode.flip(inode.data.index(value))
+
     def segments(self):
         return sorted(key for key in self.bucket.objects if key.endswith(".seg"))
 
@@ -205,7 +211,7 @@ def test_a_missing_object_is_an_error_although_the_earliest_offset_skips_it(play
         del place.bucket.objects[keys[index]]
 
         gap = await place.gap(place.read(plan))
-        assert (gap.cause, gap.offsets.start) == (Cause.UNAVAILABLE, lost.start)
+        assert gap == Gap(lost, Cause.UNAVAILABLE)
         await asyncio.sleep(10)
         assert partition.earliest_offset == (lost.stop if index == 0 else 0)
         assert (await place.gap(place.values())).cause is Cause.UNAVAILABLE
@@ -214,6 +220,27 @@ def test_a_missing_object_is_an_error_although_the_earliest_offset_skips_it(play
         assert await place.values(start=offset(lost.stop)) == list(range(lost.stop, 30))
 
     play(scenario, kind)
+
+
+def test_a_read_makes_the_broker_repair_a_damaged_batch(play):
+    async def scenario(place):
+        await place.write(range(4))
+        await place.uploaded(4)
+        place.damage_on_volume(2)
+        assert await place.values() == [0, 1, 2, 3]
+
+    play(scenario, "protocol", **{"local.retention.bytes": "-2"})
+
+
+def test_the_error_names_only_the_offsets_that_stay_damaged(play):
+    async def scenario(place):
+        await place.write(range(12))
+        for number in range(1, 6):
+            place.damage_on_volume(number)
+        assert await place.gap(place.values()) == Gap(range(1, 6), Cause.UNAVAILABLE)
+        assert await place.values(start=offset(6)) == list(range(6, 12))
+
+    play(scenario, "protocol", **{"remote.storage.enable": "false", "local.retention.bytes": "-2"})
 
 
 def test_a_damaged_bucket_is_an_error(play):
