@@ -121,7 +121,7 @@ class _StoredStatus:
     reassignment_lines: Sequence[str]
     """One line for each partition whose replicas are moving."""
     problem_lines: Sequence[str]
-    """The problems that the Cluster, the Topics and the other declared objects report in their status."""
+    """The problems that the Cluster, the Topics and the other declared objects report, and leaders that are down."""
 
     @property
     def cluster_name(self) -> str:
@@ -165,6 +165,9 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
     rebalance_objects, _ = await store.list(REBALANCE)
     rebalances = [Rebalance.from_object(obj) for obj in rebalance_objects]
     other_objects = await _read_other_declared_objects(store)
+    problem_lines = summary.problems([cluster, *topic_objects, *other_objects])
+    if is_running:
+        problem_lines = [*_down_leader_lines(layout, leases, leads), *problem_lines]
     return _StoredStatus(
         is_running=is_running,
         cluster=cluster,
@@ -179,8 +182,18 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
             if summary.is_active(rebalance)
         ],
         reassignment_lines=summary.reassignments(slices),
-        problem_lines=summary.problems([cluster, *topic_objects, *other_objects]),
+        problem_lines=problem_lines,
     )
+
+
+def _down_leader_lines(layout: DataDir, leases: Sequence[BrokerLease], leads: Mapping[int, int]) -> list[str]:
+    """Report each broker that is down but still leads. The stored statuses omit this until the controller reacts."""
+    return [
+        f"broker {lease.broker_id} is down but still leads {plural(leads[lease.broker_id], 'partition')}, so this "
+        "status is outdated; if that lasts, resume or restart strandline dev"
+        for lease in leases
+        if leads.get(lease.broker_id) and not _is_alive(layout, lease)
+    ]
 
 
 async def _read_other_declared_objects(store: SqliteStore) -> list[Object]:
@@ -296,10 +309,14 @@ def _broker_row(
     `leads` has the number of partitions that each broker leads. `supervised` is whether `strandline dev` is running.
     `mark` is "cordoned", "drained" or "leaving" for a broker that gets no new partitions, and is otherwise empty.
     """
-    # A broker that crashes cannot update its Lease, which then still reports that the broker runs.
-    is_alive = layout.pid_file(lease.broker_id).exists() and not _has_expired(lease)
+    is_alive = _is_alive(layout, lease)
     led_count = leads.get(lease.broker_id, 0)
     return summary.broker_row(lease, led_count, supervised=supervised, process=is_alive, mark=mark)
+
+
+def _is_alive(layout: DataDir, lease: BrokerLease) -> bool:
+    # A broker that crashes cannot update its Lease, which then still reports that the broker runs.
+    return layout.pid_file(lease.broker_id).exists() and not _has_expired(lease)
 
 
 def _has_expired(lease: BrokerLease) -> bool:

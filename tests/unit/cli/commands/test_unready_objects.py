@@ -8,7 +8,16 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_cli.commands import stalled_topics
-from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, PartitionSet, new_object
+from strandline_cli.store.layout import DataDir
+from strandline_cluster.model import (
+    CLUSTER,
+    LEASE,
+    PARTITION_SET,
+    TOPIC,
+    BrokerLease,
+    PartitionSet,
+    new_object,
+)
 from strandline_cluster.sqlite_store import Engine
 
 
@@ -82,6 +91,16 @@ def test_status_counts_the_current_partitions_while_the_cluster_status_is_outdat
     )
     assert cluster.get(CLUSTER, "demo")["status"]["partitions"] == 4
     assert ", 1 topic, 3 partitions, " in invoke("status", "--data-dir", cluster.path).stdout
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_status_of_a_running_cluster_reports_a_leader_that_is_down(cluster, monkeypatch, is_running):
+    cluster.add_topic("orders", partitions=3, replicas=1)
+    lease = BrokerLease(0, "killed", 1, {}, cluster="demo")
+    cluster.use(lambda store: store.create(LEASE, lease.to_object()))
+    monkeypatch.setattr(DataDir, "in_use", lambda _: is_running)
+    shown = invoke("status", "--data-dir", cluster.path).stdout
+    assert ("broker 0 is down but still leads" in shown) == is_running
 
 
 def test_commands_name_the_next_step_without_a_cluster_and_during_a_restore(cluster):
