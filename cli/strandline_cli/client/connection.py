@@ -219,6 +219,8 @@ class Target:
         }
         config = {**self.settings, **command_settings, **settings, "group.id": group or GROUPLESS_CONSUMER}
         config.setdefault("receive.message.max.bytes", _response_limit_bytes(config))
+        # Brokers send local batches unchecked. Java's consumer checks them by default, but librdkafka does not.
+        config.setdefault("check.crcs", True)
         consumer = self._create(Consumer, config)
         try:
             yield consumer

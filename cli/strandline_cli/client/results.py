@@ -30,6 +30,7 @@ _NEXT_STEPS = {
     "UNKNOWN_MEMBER_ID": "stop the group's consumers first",
     "GROUP_ID_NOT_FOUND": "list groups with: strandline groups",
     "_UNKNOWN_PARTITION": "count them with: strandline topics describe NAME",
+    "_BAD_MSG": "retry, because brokers repair a damaged batch that is fetched repeatedly, or see: strandline status",
     "INVALID_RECORD": "a compacted topic needs a key in every record: use --key or --key-separator",
     "INVALID_TIMESTAMP": "see message.timestamp.before.max.ms and message.timestamp.after.max.ms of the topic",
     "LEADER_NOT_AVAILABLE": "retry, or find the cause with: strandline status",

@@ -24,6 +24,7 @@ from strandline_cli.client.results import read_headers
 from strandline_cli.output import printable, warn
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, Part, json_line
+from strandline_cli.text import MAX_TIME_MS
 from strandline_cluster.validation.quantity import format_time
 
 if TYPE_CHECKING:
@@ -95,7 +96,12 @@ def _exact_bytes(data: bytes | str | None) -> bytes | None:
 
 
 def _format_timestamp(ms: int) -> str:
-    """Format a record timestamp with milliseconds, in a form that `--from` accepts."""
+    """Format a record timestamp with milliseconds, in a form that `--from` accepts.
+
+    A timestamp after the year 9999, which is usually in microseconds by mistake, is shown as its number instead.
+    """
+    if ms > MAX_TIME_MS:
+        return str(ms)
     # `format_time` ends with whole seconds and a Z, so the milliseconds go before the Z.
     return f"{format_time(ms)[:-1]}.{ms % 1000:03}Z"
 

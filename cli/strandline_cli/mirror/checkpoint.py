@@ -19,14 +19,13 @@ from typing import Any, Final, NamedTuple
 
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.text import MAX_TIME_MS
 
 INCOMPLETE_MS: Final = -1
 """The `complete_ms` of a partition whose source may have removed a tombstone before it was copied. Raising
 `delete.retention.ms` afterwards cannot bring the tombstone back, so this value replaces the real time."""
 _MAX_MESSAGE_CHARACTERS: Final = 400
 _MAX_NUMBER: Final = (1 << 63) - 1
-_MAX_TIME_MS: Final = 253_402_300_799_999
-"""The end of the year 9999, the last time that `datetime` can represent."""
 
 
 class Checkpoint(NamedTuple):
@@ -129,7 +128,7 @@ def decode(offset: int, metadata: str, topic_id: str) -> Checkpoint | None:
 def _number(name: str, value: Any) -> int:
     """Return the value of a numeric field. Raises ValueError if it is out of range."""
     number = int(value)
-    limit = _MAX_TIME_MS if name.endswith("_ms") else _MAX_NUMBER
+    limit = MAX_TIME_MS if name.endswith("_ms") else _MAX_NUMBER
     if not -1 <= number <= limit:
         raise ValueError(name)
     return number

@@ -12,6 +12,7 @@ from typing import Any
 
 from strandline_cli.output import plural
 from strandline_cli.store.layout import INTERNAL_LISTENER
+from strandline_cli.text import MAX_TIME_MS
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
@@ -72,8 +73,10 @@ _UPLOAD_STATE_BY_REASON = {
 
 
 def time_of(ms: int | None) -> str:
-    """Return wall-clock milliseconds in RFC 3339, `-` for none."""
-    return format_time(ms) if ms is not None and ms >= 0 else "-"
+    """Return wall-clock milliseconds in RFC 3339, `-` for none, or as a number if they are after the year 9999."""
+    if ms is None or ms < 0:
+        return "-"
+    return format_time(ms) if ms <= MAX_TIME_MS else str(ms)
 
 
 def topic_name(obj: Object) -> str:

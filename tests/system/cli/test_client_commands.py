@@ -112,6 +112,28 @@ def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
     assert shell.out("consume", "timed", "--from", shown.partition("\t")[0]) == "94\n95\n"
 
 
+def test_a_timestamp_in_microseconds_is_shown_as_a_number(shell: Shell) -> None:
+    shell.out("topics", "create", "micros", "--config", f"message.timestamp.after.max.ms={2**63 - 1}")
+    producer = Producer({"bootstrap.servers": shell.server})
+    producer.produce("micros", b"a", timestamp=1_700_000_000_000_000)
+    assert producer.flush(DEADLINE_S) == 0
+    assert shell.out("consume", "micros", "--show", "time") == "1700000000000000\ta\n"
+
+
+def test_consume_prints_no_record_that_fails_its_checksum(tmp_path: Path) -> None:
+    with DevCluster(tmp_path / ".strandline") as cluster:
+        shell = Shell(tmp_path, cluster.bootstrap, login="")
+        for line in (b"before", b"100 euros", b"after"):
+            shell.out("produce", "flipped", "-X", "compression.type=none", text=line)
+        (segment,) = tmp_path.glob(".strandline/broker-0/data/flipped-0/*0.log")
+        with segment.open("r+b") as file:
+            file.seek(file.read().index(b"100 euros"))
+            file.write(b"9")
+        result = shell.run("consume", "flipped")
+    assert (result.exit_code, result.stdout) == (1, "before\n")
+    assert re.search("flipped-0: .* offset 1 .*CRC.*; retry", result.stderr)
+
+
 def test_records_are_found_by_key_header_and_place(shell: Shell) -> None:
     shell.out("produce", "mixed", "--key-separator", ":", text=b"a:1\nb:2\na:3\n")
     shell.out("produce", "mixed", "--key", "b", "--header", "unit=m", text=b"4\n")

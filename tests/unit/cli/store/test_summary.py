@@ -238,3 +238,8 @@ def test_a_process_that_does_not_renew_its_lease_is_down(tmp_path, age_s: int, s
     lease = replace(LEASE, state=BrokerPhase.RUNNING, renew_time=renew_time, lease_duration_ms=600_000)
     layout = SimpleNamespace(pid_file=lambda _: tmp_path)
     assert inspect._broker_row(layout, lease, {}, supervised=True, mark="")[1] == state
+
+
+def test_a_timestamp_after_the_year_9999_is_shown_as_a_number() -> None:
+    assert summary.time_of(253_402_300_799_999) == "9999-12-31T23:59:59Z"
+    assert summary.time_of(253_402_300_800_000) == "253402300800000"
