@@ -249,7 +249,7 @@ conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACT
 
 .PHONY: e2e-lab
 e2e-lab: $(STAMP) ## install, failures and outages on a real control plane and three nodes [root; K8S_LAB and KUBE_ASSETS]
-	PYTHON=$(BIN)/python e2e/lab/run
+	PYTHON=$(BIN)/python COMPILED=$(COMPILED) e2e/lab/run
 
 .PHONY: e2e-kind
 e2e-kind: $(STAMP) ## the same on kind, with a bucket; E2E_WORKERS=0 uses one node [docker, kind, kubectl, helm]
