@@ -445,8 +445,9 @@ def next_owner(
 ) -> TopicOwner | None:
     """Return the owner that the controller should record for the topic `name`, or None if it should have no owner.
 
-    `owner` is the owner that is recorded now, and `manager` is the result of `managing_topic`. `listed` holds the
-    namespaces whose Topics the operator has read. For any other namespace, a missing Topic may just not have been seen yet.
+    `owner` is the owner that is recorded now, and `manager` is the result of `managing_topic`, or its successor in a
+    rename. `listed` holds the namespaces whose Topics the operator has read. For any other namespace, a missing Topic may
+    just not have been seen yet.
 
     Normally the owner is the tenant whose prefix covers the topic, together with its Topic and the namespaces with which
     that Topic shares the topic. A namespace stays recorded after it has ceased to be a tenant, so that no other namespace

@@ -31,7 +31,7 @@ from strandline_operator.controller.topics.lifecycle import (
     prepare,
     was_deleted,
 )
-from strandline_operator.controller.topics.ownership import heir_of
+from strandline_operator.controller.topics.ownership import heir_of, owner_or_heir
 from strandline_operator.controller.topics.undelete import undelete_target
 from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
 
@@ -82,7 +82,8 @@ def differences(world: World, name: str) -> list[str]:
     changes = _changes(world, topic, sets) if topic is not None else []
     owner = sets.head.owner if sets is not None else None
     if owner is not None:
-        declared = tenancy.next_owner(world.tenancy, name, owner, topic, world.listed_tenants)
+        manager = owner_or_heir(world, name)
+        declared = tenancy.next_owner(world.tenancy, name, owner, manager, world.listed_tenants)
         readers = declared.shared_with if declared is not None else ()
         if readers != owner.shared_with:
             changes.append(describe_change("spec.sharedWith", owner.shared_with, readers))

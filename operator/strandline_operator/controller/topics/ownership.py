@@ -99,6 +99,17 @@ def heir_of(world: World, topic: Topic) -> Topic | None:
     return find_heir(topic, world.inventory.topics_named.get(topic.topic_name, ()))
 
 
+def owner_or_heir(world: World, topic_name: str) -> Topic | None:
+    """Return the Topic that manages a topic, or its heir if that Topic is being deleted.
+
+    This Topic decides with whom the topic is shared, so that other tenants can keep reading during a rename.
+    """
+    owner = world.owner(topic_name)
+    if owner is None or not owner.deleting:
+        return owner
+    return heir_of(world, owner) or owner
+
+
 def heir_deadline_ms(topic: Topic) -> int | None:
     """Return the wall-clock time until which a deleted Topic waits for an heir, or None if it does not wait."""
     deleted_at = topic.meta.deletion_timestamp

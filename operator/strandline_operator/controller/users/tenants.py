@@ -28,6 +28,7 @@ from strandline_cluster.tenancy import Confinement, Tenant, Usage
 from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Action, Delete, Patch, permit_during_hold
 from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.topics.ownership import owner_or_heir
 from strandline_operator.controller.world import World
 
 _NAMED_NAMESPACES: Final = 5
@@ -60,7 +61,7 @@ def record_owners(world: World, name: str) -> Iterator[Action]:
         if sets.head.owner is not None and world.recovery.is_held:
             continue
         head = sets.head
-        manager = None if sets.deleting else world.owner(name)
+        manager = None if sets.deleting else owner_or_heir(world, name)
         wanted = tenancy.next_owner(world.tenancy, name, head.owner, manager, world.listed_tenants)
         if wanted == head.owner:
             continue

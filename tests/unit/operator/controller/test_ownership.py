@@ -340,6 +340,26 @@ def test_argo_cd_can_prune_last_if_the_rename_changes_nothing(config, is_ready):
     play(scenario)
 
 
+@pytest.mark.parametrize("policy", ["Retain", "Delete"])
+@pytest.mark.parametrize(("heir_namespace", "readers"), [("apps", ("billing",)), ("trusted", ())])
+def test_a_rename_does_not_interrupt_the_shares_that_the_heir_declares(policy, heir_namespace, readers):
+    async def scenario(bench):
+        await bench.declare(
+            "old",
+            namespace="apps",
+            annotations=ARGO_CD,
+            deletionPolicy=policy,
+            sharedWith=["audit", "billing"],
+        )
+        # Argo CD prunes in the foreground, so the old Topic outlasts the operator's finalizer.
+        await bench.patch("old", "/metadata/finalizers/-", "foregroundDeletion", "apps")
+        await bench.declare("new", namespace=heir_namespace, sharedWith=["billing"])
+        await bench.delete("old", "apps")
+        assert (await bench.served()).owner.shared_with == readers
+
+    play(scenario)
+
+
 @namespaces
 def test_a_restart_neither_ends_nor_prolongs_the_wait(namespace):
     async def scenario(bench):
