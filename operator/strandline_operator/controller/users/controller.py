@@ -352,8 +352,9 @@ class UserController:
         self._knows_all_users = declared.is_complete
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
+        previous = self._latest.plans
         self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery, self._memory)
-        await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold)
+        await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold, previous=previous)
         if cluster is not None:
             await self._latest.report_losses(cluster)
         for notice in self._latest.notices:

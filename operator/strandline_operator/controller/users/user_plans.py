@@ -734,7 +734,12 @@ def _conflict(user: User, holder: User | None) -> Problem:
         )
         is_older = holder.meta.creation_timestamp <= user.meta.creation_timestamp
         fact = f"User {holder.name}{place} {'is older and' if is_older else 'already'} has the name {user.username}"
-    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}; give one of them another username")
+    message = f"{fact}; give one of them another username"
+    if holder is not None and holder.meta.namespace == user.meta.namespace:
+        message += f". For a rename, delete {holder.name} instead"
+        if holder.has_password and holder.password_source is None:
+            message += ", which revokes its generated password"
+    return Problem(Reason.RESOURCE_CONFLICT, message)
 
 
 # -- the next write --

@@ -3,7 +3,8 @@
 `user_plans` decides what each User should have, and defines the terms *key*, *credential* and *AccessRules*. The users
 controller creates one `Enforcement` for each attempt to store those plans. An attempt has these steps:
 
-1. Read the credentials, the AccessRules and the ClusterState, and make the plans.
+1. Read the credentials, the AccessRules and the ClusterState, and make the plans. If a User was renamed, pass its
+   access to the new User (`renames`).
 2. Remove revoked credentials, and announce the change to the brokers. This write adds nothing, so a problem with another
    User's new credential cannot delay a revocation.
 3. Write each User's AccessRules, as far as `next_rules` allows. Some rules must wait for those of another User, so this
@@ -25,7 +26,7 @@ import asyncio
 import contextlib
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
@@ -61,7 +62,7 @@ from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.rollback.lost_access import AccessMemory
 from strandline_operator.controller.rollback.user_hold import UserHold
 from strandline_operator.controller.status.conditions import Problem
-from strandline_operator.controller.users import group_plans
+from strandline_operator.controller.users import group_plans, renames
 from strandline_operator.controller.users.client_users import ClientUsers, describe_loss, next_client_users
 from strandline_operator.controller.users.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.users.user_plans import (
@@ -90,6 +91,8 @@ _CONCURRENT_USERS: Final = 8
 # An attempt gets this long to write its ACLs undisturbed. After that, a change of any User cancels the remaining writes,
 # so that a slow request cannot delay the next revocation.
 _WRITE_GRACE_S: Final = 0.5
+# Revocations wait at most this long for renames. An unfinished rename becomes a revocation and a new User.
+_HANDOVER_TIMEOUT_S: Final = 0.5
 # How log lines and conditions name the credentials Secret.
 _CREDENTIALS: Final = "the credentials of users"
 _WAITING: Final = Problem(
@@ -206,12 +209,18 @@ class Enforcement:
         return Stored(self._credentials, self._rules, self._privileged, self._memory.seen_rules)
 
     async def run(
-        self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
+        self,
+        declared: Declared,
+        *,
+        revoke_only: bool = False,
+        hold: UserHold | None = None,
+        previous: Mapping[str, Plan] | None = None,
     ) -> None:
         """Plan all Users, remove revoked credentials, and write the ACLs.
 
         With `revoke_only`, the Users that exist keep what they have. While a recovery is held, nothing is written unless
-        `hold` was created for that recovery.
+        `hold` was created for that recovery. `previous` has the plans of the last attempt, which still include the Users
+        that were deleted since.
         """
         read_problem, list_problem = await asyncio.gather(self._read_credentials(), self._list_rules())
         # The order of the reads matters. If the list has rules that a broker wrote back during a recovery, this later
@@ -230,6 +239,9 @@ class Enforcement:
                 return
             self.differences = tuple(hold.restrict(plans, self._rules, declared.listed))
         self.plans = plans
+        if not revoke_only and not self.recovery.is_held:
+            renames.report_waiting_heirs(plans, self.stored)
+            await self._finish_renames(previous or {})
         credentials_problem = read_problem
         if credentials_problem is None:
             credentials_problem = await self._revoke_credentials()
@@ -319,6 +331,50 @@ class Enforcement:
         )
         self.needs_retry = True
         return store_problem(what, error)
+
+    # -- renames --
+
+    async def _finish_renames(self, previous: Mapping[str, Plan]) -> None:
+        """Pass the access of deleted Users to their heirs. The later steps revoke whatever has not been passed on."""
+        handovers = list(renames.find_handovers(self.plans, previous, self.stored))
+        if not handovers:
+            return
+        try:
+            async with asyncio.timeout(_HANDOVER_TIMEOUT_S):
+                problems = await for_each((handover.heir_key for handover in handovers), self._write_heir)
+                # As for any new User, the Deny rules must be stored before the credential.
+                await self._move_credentials(
+                    [handover for handover in handovers if problems[handover.heir_key] is None]
+                )
+        except TimeoutError:
+            logger.warning(
+                "Cluster %s: a rename of Users timed out, so their access is interrupted", self._cluster
+            )
+            self.needs_retry = True
+
+    async def _write_heir(self, key: str) -> Problem | None:
+        """Store an heir's AccessRules beside those of the deleted User. Return the problem if that fails."""
+        rules = self.plans[key].rules or ()
+        return None if self._is_stored(key, rules) else await self._write(key, rules)
+
+    async def _move_credentials(self, handovers: Sequence[renames.Handover]) -> None:
+        """Move credentials to the heirs in one write, so that brokers never see a username disappear."""
+        if not any(handover.credential for handover in handovers):
+            return
+
+        def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:
+            changes: dict[str, UserEntry | None] = {}
+            for handover in handovers:
+                changes |= handover.credential_changes(entries)
+            return changes
+
+        try:
+            await change_credentials(self._store, self._cluster, decide)
+        except (StoreError, TooManyUsersError) as error:
+            logger.warning(
+                "Cluster %s: the logins of renamed Users are interrupted: %s", self._cluster, error
+            )
+        await self._read_credentials()
 
     # -- credentials --
 
