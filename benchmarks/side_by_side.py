@@ -20,12 +20,29 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import cpu_profile, earlier, environment, java_clients, page, results, topics, turns
+from benchmarks import (
+    cpu_profile,
+    earlier,
+    environment,
+    java_clients,
+    page,
+    processes,
+    results,
+    topics,
+    turns,
+)
 from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, System, Values, Workspace, prefixed
 from benchmarks.experiments import production
 from benchmarks.experiments.production import BULK, LOADS, SMALL, Load
-from benchmarks.experiments.side_by_side import EXPERIMENT, TURN_S, WARM_UP_S
+from benchmarks.experiments.side_by_side import (
+    EXPERIMENT,
+    JVM_PASS_S,
+    MAX_JVM_PASSES,
+    TURN_S,
+    WARM_JIT_SHARE,
+    WARM_UP_S,
+)
 from benchmarks.java_clients import Services, Shape
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
 from benchmarks.tls_listener import TlsListener
@@ -33,7 +50,11 @@ from benchmarks.tls_listener import TlsListener
 # The names of the clusters, in the output and in the keys of the values.
 _INSTALLED, _UNCOMPILED, _EARLIER, _KAFKA = "installed", "uncompiled", "earlier", "kafka"
 _SYSTEMS = {system.flush: system for system in (REPLICATED, FSYNC)}
+# The JIT compiler needs many requests. On a slow machine, higher rates would only make the requests larger.
+_JVM_WARM_UP_LOADS = (BULK._replace(records_per_s=1500), SMALL._replace(records_per_s=400))
 _PROFILED_S = 4
+_IDLE_S = 10
+"""A multiple of the consumers' commit interval."""
 _MAX_WAIT_S = 7200
 _SATURATED_PERCENT = 85
 
@@ -109,6 +130,7 @@ class _Comparison:
         with self._warm_clients(services) as clients:
             values = self._measure_load(clients, services)
             values |= self._measure_load(clients, small)
+            values |= prefixed("idle", self._measure_idle())
             # The profile comes last, because its load changes the random sequence of only one cluster's clients.
             values |= prefixed("profile", self._profile(clients, services))
         with self._warm_clients(bulk) as clients:
@@ -140,6 +162,20 @@ class _Comparison:
         print(f"\n{self._flush}, {load.name}, {load.records_per_s} records/s, {self._rounds} rounds")
         _print_turns(turns_by_name)
         return prefixed(load.name, {"per_s": load.records_per_s, **summarize(turns_by_name)})
+
+    def _measure_idle(self) -> Values:
+        """Return the CPU and memory of each cluster while its clients are connected and send no records."""
+        duration_s = self._workspace.seconds(_IDLE_S)
+        before_s = [processes.cpu_s_without_compiler(pids) for pids in self._pids]
+        time.sleep(duration_s)
+        print(f"\n{self._flush}, no records")
+        values: Values = {}
+        for subject, pids, start_s in zip(self._subjects, self._pids, before_s, strict=True):
+            cores = (processes.cpu_s_without_compiler(pids) - start_s) / duration_s
+            rss_mb = processes.memory(pids).rss / BROKERS / 1e6
+            print(f"  {subject.name:10} {cores:6.3f} cores, {rss_mb:.0f} MB per broker", flush=True)
+            values |= prefixed(subject.name, {"cores": cores, "rss_mb": rss_mb})
+        return values
 
     def _profile(self, clients: Services, load: Load) -> Values:
         duration_s = self._workspace.seconds(_PROFILED_S)
@@ -196,18 +232,29 @@ def _strandline_clusters(
 
 @contextmanager
 def _warm_kafka(workspace: Workspace) -> Iterator[_Subject]:
-    """Run a Kafka whose JIT compiler has seen both kinds of load."""
+    """Run a Kafka whose JIT compiler has nearly finished with both kinds of load.
+
+    Each pass has a new topic and new clients, as the measurement has, because these make a JVM discard compiled code.
+    """
     with _running(_KAFKA, KAFKA, workspace.directory) as kafka:
-        print("Kafka warms up", flush=True)
-        many_clients = SMALL._replace(records_per_s=production.JVM_WARM_UP_PER_S)
-        for load, duration_s in (
-            (BULK, production.JVM_LOAD_WARM_UP_S),
-            (many_clients, production.JVM_WARM_UP_S),
-        ):
-            with _clients([kafka], f"warm-up-{load.name}", load.shape, workspace.directory) as clients:
-                records = load.records_per_s * workspace.seconds(duration_s)
-                clients.send(workspace.scaled(records), load.records_per_s)
+        for number in range(1 if workspace.quick else MAX_JVM_PASSES):
+            shares = [_warm_up(kafka, load, number, workspace) for load in _JVM_WARM_UP_LOADS]
+            if max(shares) < WARM_JIT_SHARE:
+                break
+        else:
+            print("Kafka's JIT compiler is still busy, so the ratios favor Strandline", flush=True)
         yield kafka
+
+
+def _warm_up(kafka: _Subject, load: Load, number: int, workspace: Workspace) -> float:
+    """Run a load, and return the JIT compiler's CPU divided by the brokers' other CPU."""
+    topic, duration_s = f"warm-up-{load.name}-{number}", workspace.seconds(JVM_PASS_S)
+    with _clients([kafka], topic, load.shape, workspace.directory) as clients:
+        send = partial(clients.send, workspace.scaled(load.records_per_s * duration_s), load.records_per_s)
+        turn = turns.measure(production.broker_pids(kafka.cluster), send, duration_s)
+    share = turn.compiler_cores / turn.cores
+    print(f"{topic}: JIT compilation adds {share:.0%} to Kafka's CPU", flush=True)
+    return share
 
 
 @contextmanager
@@ -250,7 +297,7 @@ def _parser() -> argparse.ArgumentParser:
         "--rates",
         type=int,
         nargs=len(LOADS),
-        default=[45, 150, 750],
+        default=[45, 150, 500],
         metavar=("SMALL", "SERVICES", "BULK"),
         help="records a second; the default of %(default)s is for two slow cores",
     )

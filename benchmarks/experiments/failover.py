@@ -85,7 +85,8 @@ EXPERIMENT = Experiment(
         "Twelve partitions with three replicas each receive a record every 20 ms from an idempotent producer that retries "
         "after 10 ms. A failover ends when all partitions of the failed leader acknowledge records again. The supervisor "
         "of `strandline dev` sees a process exit immediately, whereas Kafka's controller waits for the session to expire "
-        "(9 s). A hung broker is detected only by its Lease (10 s)."
+        "(9 s). On Kubernetes, a failover also waits until the kubelet reports the exit. A hung broker is detected only by "
+        "its Lease (10 s)."
     ),
     rows=(
         Row("kill_median_s", f"failover after `kill -9`, median of {_KILLS}", "s"),

@@ -42,10 +42,10 @@ SMALL = Load("small", 300, _MANY_CLIENTS)
 SERVICES = Load("services", 1000, _MANY_CLIENTS)
 BULK = Load("bulk", 5000, Shape(partitions=3, producers=1, groups=1, members=1, value_bytes=1000))
 LOADS = (SMALL, SERVICES, BULK)
-JVM_WARM_UP_S = 420
-JVM_WARM_UP_PER_S = 600
+_JVM_WARM_UP_S = 420
+_JVM_WARM_UP_PER_S = 600
 _WARM_UP_S = 10
-JVM_LOAD_WARM_UP_S = 20
+_JVM_LOAD_WARM_UP_S = 20
 """A JVM compiles again when the load changes."""
 _MEASURED_S = 20
 """A multiple of the consumers' commit interval."""
@@ -55,14 +55,14 @@ _PROFILED_S = 5
 def measure(system: System, workspace: Workspace) -> Values:
     """Measure all loads on one cluster. The warm-up, `small` and `services` also share their clients."""
     tls = TlsListener(workspace.directory, BROKERS)
-    warm_up_s = workspace.seconds(JVM_LOAD_WARM_UP_S if system.is_kafka else _WARM_UP_S)
+    warm_up_s = workspace.seconds(_JVM_LOAD_WARM_UP_S if system.is_kafka else _WARM_UP_S)
     values: Values = {}
     with workspace.cluster(system, tls=tls) as cluster:
         measure_load = partial(_measure_load, cluster, warm_up_s, workspace.seconds(_MEASURED_S))
         try:
             with _clients(cluster, tls, SMALL) as clients:
                 if system.is_kafka:
-                    clients.send(JVM_WARM_UP_PER_S * workspace.seconds(JVM_WARM_UP_S), JVM_WARM_UP_PER_S)
+                    clients.send(_JVM_WARM_UP_PER_S * workspace.seconds(_JVM_WARM_UP_S), _JVM_WARM_UP_PER_S)
                 values |= measure_load(clients, SMALL)
                 values |= measure_load(clients, SERVICES)
                 if not system.is_kafka:
@@ -142,8 +142,8 @@ EXPERIMENT = Experiment(
         f"{BULK.shape.partitions} partitions, and one consumer reads them."
         "\n\n"
         f"Each column is one run on one cluster. Kafka has its full JIT compiler, and first warms up for "
-        f"{JVM_WARM_UP_S // 60} minutes at {JVM_WARM_UP_PER_S} records a second. Each load runs for {_WARM_UP_S} s "
-        f"({JVM_LOAD_WARM_UP_S} s on Kafka) before it is measured for {_MEASURED_S} s. If the four CPU rows of a load "
+        f"{_JVM_WARM_UP_S // 60} minutes at {_JVM_WARM_UP_PER_S} records a second. Each load runs for {_WARM_UP_S} s "
+        f"({_JVM_LOAD_WARM_UP_S} s on Kafka) before it is measured for {_MEASURED_S} s. If the four CPU rows of a load "
         "add up to nearly all cores, its latency describes the machine more than the brokers. Kafka's memory is mostly "
         f"its fixed heap. The *control* samples the brokers with `perf` for another {_PROFILED_S} s of *services*."
     ),
