@@ -8,6 +8,7 @@ transaction's abort marker or last offset.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 
 from strandline_broker.errors import DecodeError
@@ -44,6 +45,21 @@ def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]
         )
         if not is_aborted:
             yield header, batch
+
+
+def end_of_damage(slice_: Slice, offset: int) -> int:
+    """Return where intact batches resume after the first wrong checksum from `offset` on, or else the slice's end."""
+    data = memoryview(slice_.data)
+    has_seen_damage = False
+    with contextlib.suppress(DecodeError):  # A damaged length hides all later batches.
+        for position, header in iter_batches(data):
+            if not crc_ok(data[position : position + header.size]):
+                has_seen_damage = True
+            elif header.base_offset <= offset:
+                has_seen_damage = False
+            elif has_seen_damage:
+                return min(header.base_offset, slice_.offsets.stop)
+    return slice_.offsets.stop
 
 
 def _is_abort_marker(batch: memoryview) -> bool:

@@ -26,7 +26,7 @@ from strandline_broker.wire.batch import (
 from strandline_broker.wire.compression import decompress
 from strandline_broker.wire.scanner import RecordIndex, Scanner
 from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
-from strandline_cli.export.committed import committed_batches
+from strandline_cli.export.committed import committed_batches, end_of_damage
 from strandline_cli.export.model import Slice
 
 CHUNK_BYTES: Final = 16 << 20
@@ -128,9 +128,10 @@ class _ChunkBuilder:
     def add(self, slice_: Slice) -> Iterator[Chunk]:
         """Add the committed records of a slice, and yield the chunks that they fill."""
         start, stop = slice_.offsets.start, slice_.offsets.stop
-        unread_offset = start
+        unread_offset = intact_end = start
         try:
             for header, batch in committed_batches(slice_):
+                intact_end = min(header.next_offset, stop)
                 if not header.record_count and header.producer_id == NO_PRODUCER_ID:
                     offsets = range(max(header.base_offset, start), min(header.next_offset, stop))
                     self._fillers.add(self._topic, slice_.partition, offsets)
@@ -145,7 +146,10 @@ class _ChunkBuilder:
                         yield from self.flush()
                 unread_offset = header.next_offset
         except DecodeError as error:
-            gap = Gap(range(min(unread_offset, stop - 1), stop), Cause.UNAVAILABLE)
+            # The header of a malformed batch has passed the checksum, so it tells where that batch ends.
+            is_malformed = intact_end > unread_offset
+            end = intact_end if is_malformed else end_of_damage(slice_, unread_offset)
+            gap = Gap(range(min(unread_offset, end - 1), end), Cause.UNAVAILABLE)
             detail = f"a batch is unreadable ({error}); read the offsets before and after them separately"
             raise MissingRecordsError(self._topic, slice_.partition, gap, detail) from None
         self._label_rows(slice_.partition)

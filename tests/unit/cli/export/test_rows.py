@@ -140,6 +140,14 @@ def test_a_damaged_or_malformed_batch_is_an_error():
         chunks_of(Slice(0, raw_batch(raw_record(), 2, NOW_MS), range(2)))
 
 
+def test_the_error_omits_the_intact_batches_after_an_unreadable_one():
+    first, second, third = (build_batch([Record(value=b"a")], base_offset=offset) for offset in range(3))
+    with pytest.raises(MissingRecordsError, match="offsets 1 to 1 of"):
+        chunks_of(Slice(0, first + second[:-2] + b"c\0" + third, range(3)))
+    with pytest.raises(MissingRecordsError, match="offsets 0 to 1 of"):
+        chunks_of(Slice(0, raw_batch(raw_record(), 2, NOW_MS) + third, range(3)))
+
+
 def test_only_complete_batches_of_the_current_format_cover_offsets():
     assert covered_offsets(LOG[:-1], range(2, 99)) == range(2, 10)
     assert covered_offsets(LOG, range(2, 4)) == range(2, 4)
