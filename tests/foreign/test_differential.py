@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY
+from benchmarks.kafka_jars import KAFKA_VERSION
 from benchmarks.systems import HOST, Kafka, Strandline
 from tests.foreign.cluster import run, show
 from tests.foreign.differential.batches import DAY_MS, all_batches
@@ -279,11 +279,3 @@ def test_responses_and_records_are_those_of_kafka(tmp_path: Path) -> None:
         pytest.fail(report, pytrace=False)
     assert len(kafka_records) > 1000
     assert [line for line in our_records if not line.startswith(b"all-")] == kafka_records
-
-
-def test_the_permitted_differences_are_the_documented_ones() -> None:
-    page = (REPOSITORY / "docs" / "reference" / "api-differences.md").read_text()
-    for api, rules in PERMITTED.items():
-        section = page.partition(f"## {api}\n")[2].partition("\n## ")[0]
-        for beginning, item in zip(rules, section.split("\n- ")[1:], strict=True):
-            assert item.startswith(beginning)

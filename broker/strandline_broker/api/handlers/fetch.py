@@ -4,11 +4,11 @@ Differences from Kafka: replica fetches are accepted only on the inter-broker li
 the leader for records that are only in the bucket. For an offset beyond its log end, a follower returns
 NOT_LEADER_OR_FOLLOWER; Kafka returns OFFSET_OUT_OF_RANGE, which makes a client with stale metadata reset its position.
 Partitions with local records do not wait for partitions that are read from the bucket. A batch that exceeds ten seconds of
-a client's quota is served, and the client is throttled afterwards; Kafka withholds it forever.
+a client's quota is served, and the client is throttled afterwards; Kafka withholds it forever. A fetch waits for the disk
+only if its response would otherwise be empty, and takes no further partitions after eight that are not in the page cache. A
+client that has no fetch session and never rotates its partitions may therefore receive the last ones only after the first
+have caught up.
 - A response may end up to one index interval before its size limit, because the index finds that end without a scan.
-- A fetch waits for the disk only if its response would otherwise be empty, and takes no further partitions after eight that
-  are not in the page cache. A client that has no fetch session and never rotates its partitions may therefore receive the
-  last ones only after the first have caught up.
 - A negative size limit counts as 0, so the consumer makes progress. Kafka fails with UNKNOWN_SERVER_ERROR.
 
 Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-392), v12 flexible, diverging epochs
