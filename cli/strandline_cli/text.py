@@ -22,8 +22,6 @@ _TIME_UNITS = (
     ("millisecond", 1),
 )
 _NAMED_ESCAPES = {"\n": r"\n", "\r": r"\r"}
-MAX_TIME_MS = 253_402_300_799_999
-"""The end of the year 9999, the last time that `datetime` can represent."""
 
 
 def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -24,8 +24,7 @@ from strandline_cli.client.results import read_headers
 from strandline_cli.output import printable, warn
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, Part, json_line
-from strandline_cli.text import MAX_TIME_MS
-from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time
 
 if TYPE_CHECKING:
     from confluent_kafka import Message

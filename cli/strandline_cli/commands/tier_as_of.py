@@ -27,7 +27,7 @@ from strandline_cli.restore.as_of import Past
 from strandline_cli.restore.source import StalledError
 from strandline_cli.restore.target import read_source
 from strandline_cluster.restore_status import RecoveryTarget
-from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import root_prefix
 from strandline_tiered.formats.restore_point import load_newest_point
@@ -46,8 +46,7 @@ def _parse_as_of(_context: click.Context, _option: click.Parameter, text: str | 
     with contextlib.suppress(ValueError, OverflowError):
         # The syntax is that of positions in a partition, which also includes offsets. Only times are valid here.
         position = positions.number_as_time(positions.parse(text, time.time_ns() // 1_000_000))
-        if position.kind is positions.Kind.TIME:
-            format_time(position.number)  # Raises an error for a time that later messages could not show.
+        if position.kind is positions.Kind.TIME and position.number <= MAX_TIME_MS:
             return position.number
     raise click.BadParameter(f"{text!r} is neither a time such as 2026-12-27T13:55:00Z nor an age such as 2h")
 

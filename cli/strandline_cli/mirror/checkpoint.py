@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Problem, Reason
-from strandline_cli.text import MAX_TIME_MS
+from strandline_cluster.validation.quantity import MAX_TIME_MS
 
 INCOMPLETE_MS: Final = -1
 """The `complete_ms` of a partition whose source may have removed a tombstone before it was copied. Raising

@@ -10,10 +10,11 @@ a reader cannot mistake it for zero.
 
 from __future__ import annotations
 
-import datetime
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
+
+from strandline_cluster.validation import quantity
 
 
 class Reason(StrEnum):
@@ -218,7 +219,7 @@ def format_time(time_ms: int | None) -> str | None:
     """Return a time in RFC 3339, in whole seconds."""
     if time_ms is None:
         return None
-    return datetime.datetime.fromtimestamp(time_ms // 1000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return quantity.format_time(time_ms)
 
 
 def _total(values: list[int | None]) -> int | None:

@@ -12,7 +12,6 @@ from typing import Any
 
 from strandline_cli.output import plural
 from strandline_cli.store.layout import INTERNAL_LISTENER
-from strandline_cli.text import MAX_TIME_MS
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
@@ -30,7 +29,7 @@ from strandline_cluster.model import (
     RebalanceMode,
 )
 from strandline_cluster.reasons import POSITIVE, Reason
-from strandline_cluster.validation.quantity import format_time, parse_time_ms
+from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time, parse_time_ms
 from strandline_cluster.validation.schema import definitions
 from strandline_operator.controller.brokers.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.bucket.restore import RESTORED

@@ -16,6 +16,9 @@ import re
 from datetime import UTC, datetime
 from fractions import Fraction
 
+MAX_TIME_MS = 253_402_300_799_999
+"""The end of the year 9999, the last time that `datetime` can represent."""
+
 # The groups are the sign, the digits, and then either an exponent (`e3`) or a suffix (`Gi`).
 _QUANTITY = re.compile(r"([+-]?)(\d+(?:\.\d*)?|\.\d+)(?:([eE][+-]?\d{1,3})|([numkMGTPE]|[KMGTPE]i))?")
 _SUFFIXES = {
@@ -47,8 +50,11 @@ _SIZE_UNITS = ("KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def format_time(ms: int) -> str:
-    """Format milliseconds since the epoch as Kubernetes formats times: RFC 3339, in UTC, with whole seconds."""
-    return datetime.fromtimestamp(ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    """Format milliseconds since the epoch as Kubernetes formats times: RFC 3339, in UTC, with whole seconds.
+
+    RFC 3339 ends with the year 9999. A later time, such as the end of a very long grace period, becomes its last second.
+    """
+    return datetime.fromtimestamp(min(ms, MAX_TIME_MS) // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parse_time_ms(text: str) -> int:

@@ -30,3 +30,8 @@ def test_bad_durations(text: str) -> None:
 
 def test_times_round_trip() -> None:
     assert parse_time_ms(format_time(1_700_000_000_000)) == 1_700_000_000_000
+
+
+@pytest.mark.parametrize("ms", [parse_duration_ms("999999d999999d999999d"), 2**63 - 1])
+def test_a_time_after_the_year_9999_becomes_its_last_second(ms):
+    assert format_time(ms) == "9999-12-31T23:59:59Z"
