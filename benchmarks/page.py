@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from benchmarks import charts
-from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, Chart, Experiment
+from benchmarks.experiment import FSYNC, REPLICATED, Chart, Experiment
 from benchmarks.experiments import EXPERIMENTS, cloud_volume
 from benchmarks.results import Column, Results
 
@@ -64,42 +65,48 @@ For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `
 | `python -m benchmarks.partitions_regression COMMIT` | the same for failovers and new topics, at 10,000 partitions |
 | `python -m benchmarks.disturbances_regression COMMIT` | the bystanders' p99 latency, beside that of an earlier commit |
 """
-_HEADLINE_LABELS = (FSYNC.label, REPLICATED.label, KAFKA.label)
+
+
+class _Figure(NamedTuple):
+    """A row of an experiment that another page repeats."""
+
+    experiment: str
+    key: str
+    title: str
+    """May name other values of the experiment in braces."""
+    labels: tuple[str, str] = (FSYNC.label, REPLICATED.label)
+    """The columns with `Fsync` and with `Replicated`."""
+
+
 _HEADLINES = (
-    ("production", "small_cores", "CPU, 20 producers, 300 records/s"),
-    ("production", "services_cores", "CPU, 20 producers, 1,000 records/s"),
-    ("production", "bulk_cores", "CPU, one producer, 5 MB/s"),
-    ("production", "services_rss_mb", "memory of a broker"),
+    _Figure(
+        "side-by-side", "small_to_kafka", "CPU relative to Kafka, 20 producers, {small_per_s:g} records/s"
+    ),
+    _Figure(
+        "side-by-side",
+        "services_to_kafka",
+        "CPU relative to Kafka, 20 producers, {services_per_s:g} records/s",
+    ),
+    _Figure("side-by-side", "bulk_to_kafka", "CPU relative to Kafka, one producer, {bulk_per_s:g} records/s"),
+    _Figure("side-by-side", "idle_installed_rss_mb", "memory of a broker"),
 )
-_FLUSH_MODES = (FSYNC.label, REPLICATED.label)
 _SIZING = (
-    (
-        "production",
-        "small_cores",
-        _FLUSH_MODES,
-        "CPU of three brokers with TLS, 300 one-record batches/s, three groups",
+    _Figure(
+        "side-by-side", "idle_installed_cores", "CPU of three brokers with TLS, no records, three groups"
     ),
-    (
-        "production",
-        "services_cores",
-        _FLUSH_MODES,
-        "CPU of three brokers with TLS, 1,000 one-record batches/s, three groups",
+    _Figure("side-by-side", "small_installed_cores", "the same with {small_per_s:g} one-record batches/s"),
+    _Figure(
+        "side-by-side", "services_installed_cores", "the same with {services_per_s:g} one-record batches/s"
     ),
-    (
-        "production",
-        "bulk_cores",
-        _FLUSH_MODES,
-        "CPU of three brokers with TLS, 5 MB/s from one producer, one group",
-    ),
-    ("production", "services_rss_mb", _FLUSH_MODES, "memory of a broker with TLS, few partitions"),
-    ("three-brokers", "small_leader_s_per_gb", _FLUSH_MODES, "CPU of a leader, 16 KB batches"),
-    ("three-brokers", "small_follower_s_per_gb", _FLUSH_MODES, "CPU of a follower, 16 KB batches"),
-    ("one-broker", "fetch_cpu_s_per_gb", _FLUSH_MODES, "CPU for each consumer group, large fetches"),
-    (
+    _Figure("side-by-side", "idle_installed_rss_mb", "memory of a broker with TLS, few partitions"),
+    _Figure("three-brokers", "small_leader_s_per_gb", "CPU of a leader, 16 KB batches"),
+    _Figure("three-brokers", "small_follower_s_per_gb", "CPU of a follower, 16 KB batches"),
+    _Figure("one-broker", "fetch_cpu_s_per_gb", "CPU for each consumer group, large fetches"),
+    _Figure(
         "cloud-volume",
         "at_2000_p99_ms",
-        (cloud_volume.FSYNC_LIMITED.label, cloud_volume.REPLICATED_LIMITED.label),
         "p99 latency, 2,000 records/s, 1,000 partitions, 3,000 IOPS",
+        (cloud_volume.FSYNC_LIMITED.label, cloud_volume.REPLICATED_LIMITED.label),
     ),
 )
 
@@ -124,9 +131,10 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
         parts += [table(experiment, columns), _origin(columns)]
         sections.append("\n\n".join(parts) + "\n")
     generated["benchmarks.md"] = "\n".join([*sections, _COMMANDS, _runs(results)])
-    generated["../README.md"] = _TABLE_BLOCK.sub(lambda _: _headlines(results) + "\n", readme)
-    sizing = _markdown(["measured", "form", "unit", "`Fsync`", "`Replicated`"], _excerpt(results, _SIZING))
-    generated["guides/sizing.md"] = _TABLE_BLOCK.sub(lambda _: sizing + "\n", sizing_guide)
+    generated["../README.md"] = _TABLE_BLOCK.sub(lambda _: _excerpt(results, _HEADLINES) + "\n", readme)
+    generated["guides/sizing.md"] = _TABLE_BLOCK.sub(
+        lambda _: _excerpt(results, _SIZING) + "\n", sizing_guide
+    )
     return generated
 
 
@@ -195,23 +203,20 @@ def _kafka_versions(results: Results) -> str:
     return " and ".join(sorted({run.kafka_version for run in runs}))
 
 
-def _headlines(results: Results) -> str:
-    wanted = [(name, key, _HEADLINE_LABELS, title) for name, key, title in _HEADLINES]
-    versions = _kafka_versions({name: results.get(name, {}) for name, _, _ in _HEADLINES})
-    header = ["measured", "form", "unit", "`Fsync`", "`Replicated`", f"Apache Kafka {versions}".strip()]
-    return _markdown(header, _excerpt(results, wanted))
-
-
-def _excerpt(results: Results, wanted: Iterable[tuple[str, str, Sequence[str], str]]) -> list[list[str]]:
-    """Return a row for each experiment, key, labels and title that has a value."""
+def _excerpt(results: Results, figures: Iterable[_Figure]) -> str:
+    """Return a table of the figures that have a value."""
     units = {(experiment.name, row.key): row.unit for experiment in EXPERIMENTS for row in experiment.rows}
     rows = []
-    for name, key, labels, title in wanted:
-        columns = (results.get(name, {}).get(label) for label in labels)
-        values = [column.values.get(key) if column else None for column in columns]
-        if any(value is not None for value in values):
-            rows.append([title, _form(results[name]), units[name, key], *map(format_value, values)])
-    return rows
+    for figure in figures:
+        columns = results.get(figure.experiment, {})
+        values_by_mode = [columns[label].values if label in columns else {} for label in figure.labels]
+        measured = [values for values in values_by_mode if figure.key in values]
+        if not measured:
+            continue
+        title = figure.title.format_map(measured[0])
+        cells = [format_value(values.get(figure.key)) for values in values_by_mode]
+        rows.append([title, _form(columns), units[figure.experiment, figure.key], *cells])
+    return _markdown(["measured", "form", "unit", "`Fsync`", "`Replicated`"], rows)
 
 
 def _markdown(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

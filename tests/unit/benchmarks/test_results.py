@@ -69,13 +69,18 @@ def test_page_chart_and_readme_show_the_recorded_values():
         "Kafka": Column(HERE, {"large_cpu_s_per_gb": 1.5}),
     }
     files = page.files(
-        {"one-broker": columns, "production": {"Kafka": Column(ELSEWHERE, {"small_cores": 0.5})}},
+        {
+            "one-broker": columns,
+            "side-by-side": {
+                REPLICATED.label: Column(ELSEWHERE, {"small_to_kafka": 0.5, "small_per_s": 300.0})
+            },
+        },
         README,
         README,
     )
     assert "| produce, 1 MB batches: CPU | s/GB | 0.812 | 1.5 |" in files["benchmarks.md"]
     assert "| One broker | `make bench` | abc1234 | 2026-01-01 | this machine |" in files["benchmarks.md"]
-    assert "300 records/s | compiled | cores | - | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
+    assert "300 records/s | compiled | ratio | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
     assert {"0.812", "1.5"} <= set(
         ElementTree.fromstring(files["images/benchmarks/one-broker-1.svg"]).itertext()
@@ -84,10 +89,10 @@ def test_page_chart_and_readme_show_the_recorded_values():
 
 def test_the_sizing_guide_has_a_column_for_each_flush_mode():
     columns = {
-        "Strandline Replicated": Column(HERE, {"small_cores": 1}),
-        "Strandline Fsync": Column(HERE, {"small_cores": 2}),
+        "Strandline Replicated": Column(HERE, {"idle_installed_cores": 1}),
+        "Strandline Fsync": Column(HERE, {"idle_installed_cores": 2}),
     }
-    guide = page.files({"production": columns}, README, README)["guides/sizing.md"]
+    guide = page.files({"side-by-side": columns}, README, README)["guides/sizing.md"]
     assert "| `Fsync` | `Replicated` |" in guide
     assert "| cores | 2 | 1 |\n<!-- end -->\nafter" in guide
 
