@@ -4,8 +4,8 @@ Differences from Kafka: the response is sent when the partitions have leaders, o
 replication factor must not exceed the number of live brokers. POLICY_VIOLATION is returned under
 `Cluster.spec.kafkaAdmin: None`, and for exceeding the cluster's partition limit. A manual assignment is stored as an
 annotation of the Topic, and must not name brokers that are being removed, cordoned or drained (INVALID_REPLICA_ASSIGNMENT).
-- The default replication factor is 3. While brokers are missing, such a topic starts with fewer replicas, but with at least
-  `min.insync.replicas`, and grows later.
+The default replication factor is 3. While brokers are missing, such a topic starts with fewer replicas, but with at least
+`min.insync.replicas`, and grows later.
 - `min.insync.replicas` must not exceed the replication factor, because no write with `acks=all` could succeed.
 - Times and sizes may have units, such as `retention.ms=7d`, as they may in a Topic.
 - Values are returned in their canonical form, such as `false` for `FALSE`, because that is what brokers apply.
