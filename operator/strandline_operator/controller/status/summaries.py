@@ -199,7 +199,7 @@ def _identity_fields(world: World, shown: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _planned_absences(world: World, missing: set[int], problems: Sequence[Problem]) -> set[int]:
-    """Return the missing brokers that a rolling update is restarting or a scale-up is adding.
+    """Return the brokers that a rolling update is restarting, and the missing ones that a scale-up is adding.
 
     A planned absence keeps a Cluster ready, but never makes it ready: a new Cluster waits for all its brokers.
     """
@@ -214,7 +214,8 @@ def _planned_absences(world: World, missing: set[int], problems: Sequence[Proble
     # A broker that is still being removed starts again as a new one.
     failed = world.leases.keys() - world.alive - world.state.leaving.keys()
     joining = missing - failed - (world.state.spread_over or frozenset())
-    return missing.intersection(restarting) | joining
+    # A restarted broker may hold its Lease again while its pod's status is still outdated.
+    return joining.union(broker_id for broker_id in restarting if broker_id is not None)
 
 
 def _running_leases(world: World) -> list[BrokerLease]:

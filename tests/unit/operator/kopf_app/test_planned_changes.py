@@ -49,11 +49,15 @@ async def put_pending(b, broker_id, revision, **status):
     await put(b, {**broker_pod(broker_id, revision), "status": {"conditions": [UNBOUND], **status}})
 
 
-async def start(b, broker_id, revision, **options):
+async def acquire_lease(b, broker_id, revision):
     if old := b.controller.view.leases.get(broker_id):
         await b.store.delete_if(LEASE, old.name, uid=old.uid)
     lease = BrokerLease(broker_id, revision, 5, {}, cluster="demo", state=BrokerPhase.RUNNING)
     await b.store.create(LEASE, lease.to_object())
+
+
+async def start(b, broker_id, revision, **options):
+    await acquire_lease(b, broker_id, revision)
     await put(b, broker_pod(broker_id, revision, **options))
 
 
@@ -102,7 +106,9 @@ def test_a_cluster_stays_ready_through_a_rolling_update(last):
             await asyncio.sleep(2)
             assert "1 of 2 brokers run" in b.conditions()["Ready"]
             assert "RollingUpdate" in b.conditions()
-            await start(b, 0, "two")
+            await acquire_lease(b, 0, "two")
+            await asyncio.sleep(2)  # The pod's status lags.
+            await put(b, broker_pod(0, "two"))
             await asyncio.sleep(2)
             assert ("RollingUpdate" not in b.conditions()) == last
             assert seen == {True}
