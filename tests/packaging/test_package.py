@@ -177,6 +177,8 @@ def test_a_build_that_cannot_compile_as_requested_fails(value, options, message,
 @pytest.fixture(scope="module", params=["newest", "lowest"])
 def strandline(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The command in a new environment, with the newest or the lowest allowed version of each dependency."""
+    if request.param == "lowest" and sys.version_info >= (3, 12):
+        pytest.skip("the lowest versions need Python 3.11, because some lack wheels for newer ones")
     folder = tmp_path_factory.mktemp(request.param)
     dependencies = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["dependencies"]
     lowest = [dependency.replace(">=", "==") for dependency in dependencies]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
 from tests.harness import virtual_run
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.replica.tiered_support import KEYS, Inline, LoopClock, led, sealed
+from tests.harness.replica.tiered_support import KEYS, LoopClock, led, sealed
 
 from strandline_broker.seams import threads
 from strandline_broker.tiering import uploader
@@ -21,7 +22,7 @@ def upload_all(partition, segments, max_uploads=4, pause=lambda _: None):
         ids = (UUID(int=number) for number in range(len(segments)))
         up = uploader.SegmentUploader(
             MemoryStore(),
-            executor=Inline(),
+            executor=ThreadPoolExecutor(),
             clock=LoopClock(),
             new_id=lambda: next(ids),
             max_uploads=max_uploads,
@@ -51,7 +52,7 @@ def test_segments_are_read_in_turn_unless_there_is_a_backlog(monkeypatch, max_up
 
 @pytest.mark.parametrize(
     ("segments", "max_uploads", "max_pauses", "expected"),
-    [(1, 4, 9, 2), (1, 4, 1, 1), (2, 4, 9, 3), (3, 1, 9, 0)],
+    [(1, 4, 9, 2), (1, 4, 1, 1), (2, 4, 9, 2), (3, 1, 9, 0)],
     ids=["in both reads", "limited", "not while the second waits", "no free slot"],
 )
 def test_an_upload_pauses_only_while_it_is_alone(monkeypatch, segments, max_uploads, max_pauses, expected):

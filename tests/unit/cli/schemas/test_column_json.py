@@ -45,7 +45,7 @@ TRAPS = {
     b'{"note":"\\ud800"}': "surrogate",
     b'{"extra":null}': "the field 'extra' is unknown",
     b"[1]": "expected an object",
-    b"[" * 5000: "nested too deeply",
+    b"[" * 500_000: "nested too deeply",
 }
 
 
