@@ -139,13 +139,17 @@ class Testbed:
                 os.fdatasync(file)
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
-    def local_bytes(self, broker: int) -> int:
-        """Return the size of the segments of the loads' topic on a broker's volume."""
-        size_bytes = 0
+    def segment_sizes(self, broker: int) -> dict[str, int]:
+        """Return the bytes in each segment of the loads' topic on a broker's volume, by its relative path."""
+        sizes = {}
         for path in self.cluster.data_directory(broker).glob(f"{TOPIC}-*/*.log"):
             with suppress(FileNotFoundError):
-                size_bytes += path.stat().st_size
-        return size_bytes
+                sizes[f"{path.parent.name}/{path.name}"] = path.stat().st_size
+        return sizes
+
+    def local_bytes(self, broker: int) -> int:
+        """Return the size of the segments of the loads' topic on a broker's volume."""
+        return sum(self.segment_sizes(broker).values())
 
     def add_load(self, load: Callable[[Progress], None]) -> None:
         """Prepare a load, which `measure` starts."""

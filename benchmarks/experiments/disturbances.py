@@ -16,6 +16,7 @@ from benchmarks.disturbance.children import wait_until
 from benchmarks.disturbance.loads import TOPIC, Flood
 from benchmarks.disturbance.testbed import JVM_WARM_UP_S, UNDISTURBED_S, Testbed
 from benchmarks.experiment import KAFKA, REPLICATED, Chapter, Experiment, Row, System, Values, Workspace
+from benchmarks.load import LoadError
 from benchmarks.tiered_broker import TIERED
 from strandline_broker.wire.compression import Compression
 
@@ -151,9 +152,15 @@ def _move_to_bucket(testbed: Testbed, partitions: int) -> None:
 
     def append_and_check() -> bool:
         testbed.append_to_all(partitions, requests.batch([b""], int(1000 * time.time())).data)
-        return testbed.local_bytes(0) < _MAX_TAIL_BYTES
+        # Local retention also seals segments, so each partition may keep an active segment that is too small to roll.
+        sizes = testbed.segment_sizes(0)
+        return len(sizes) == partitions and max(sizes.values()) <= _MAX_TAIL_BYTES
 
-    wait_until(append_and_check, "the uploads", poll_s=0.5)
+    try:
+        wait_until(append_and_check, "the uploads", poll_s=0.5)
+    except LoadError as error:
+        error.add_note(f"local segments: {testbed.segment_sizes(0)}")
+        raise
 
 
 _CHAPTER = Chapter(
