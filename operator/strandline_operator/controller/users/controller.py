@@ -59,6 +59,7 @@ from strandline_operator.controller.status.conditions import (
 )
 from strandline_operator.controller.users.group_declarations import AWAITS_TENANTS, broker_obstacle
 from strandline_operator.controller.users.last_valid import STATUS_FIELD, LastValid
+from strandline_operator.controller.users.renames import is_reported_as_waiting
 from strandline_operator.controller.users.user_passwords import (
     SCRAM_SHA_256,
     Connection,
@@ -527,7 +528,8 @@ class UserController:
         problem = plan.problem or problem or plan.group_problem
         assert user is not None, "deleted Users have no status"
         is_transient = problem is not None and problem.reason is Reason.APPLYING
-        if is_transient and user.status.get("observedGeneration") == user.meta.generation:
+        is_observed = user.status.get("observedGeneration") == user.meta.generation
+        if is_transient and is_observed and not is_reported_as_waiting(user):
             return True  # one failed request does not make a working User unready
         location = password_location(self._passwords, user, has_problem=problem is not None)
         ready = f"{user.username} may log in; {location}" if user.has_password else "in effect"

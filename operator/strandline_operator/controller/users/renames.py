@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from strandline_cluster.model import User
 from strandline_cluster.model.declaration import is_tracked_by_argo_cd
@@ -26,6 +26,8 @@ from strandline_operator.controller.users.user_plans import (
     credential_source,
     password_version,
 )
+
+_WAITING_HEIR: Final = "this User takes over when that one is deleted"
 
 
 class Handover(NamedTuple):
@@ -78,11 +80,14 @@ def report_waiting_heirs(plans: dict[str, Plan], stored: Stored) -> None:
         old = holders[user.username].user
         is_tracked_pair = is_tracked_by_argo_cd(user.meta) and is_tracked_by_argo_cd(old.meta)
         if is_tracked_pair and _is_heir(user, old) and not _has_stored_state(key, stored):
-            message = (
-                f"the name {user.username} belongs to User {old.name}, which has the same settings; this User takes "
-                "over when that one is deleted"
-            )
+            message = f"the name {user.username} belongs to User {old.name}, which has the same settings; {_WAITING_HEIR}"
             plans[key] = replace(plan, problem=Problem(Reason.RESOURCE_CONFLICT, message, Effect.WARNING))
+
+
+def is_reported_as_waiting(user: User) -> bool:
+    """Return whether a User's status is that of a waiting heir, which is ready only because the old User has the access."""
+    conditions = user.status.get("conditions") or ()
+    return any(_WAITING_HEIR in entry.get("message", "") for entry in conditions)
 
 
 class _AppliedUser(NamedTuple):

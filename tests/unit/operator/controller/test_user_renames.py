@@ -9,7 +9,7 @@ import pytest
 from tests.harness.operator.user_bench import ORDERS, SECRETS, play, within
 
 from strandline_cluster.model import ACCESS_RULES, USER, new_object, new_secret
-from strandline_cluster.store import Invalid
+from strandline_cluster.store import Invalid, Unavailable
 
 PASSWORD = "first-s3cret"
 ARGO_CD = {"argocd.argoproj.io/tracking-id": "shop:strandline.io/User:shop/alice"}
@@ -146,5 +146,26 @@ def test_a_failed_handover_falls_back_to_a_revocation(delay_s):
         bench.store.create = create
         await asyncio.sleep(60)
         assert await bench.knows("alice", PASSWORD)
+
+    play(scenario)
+
+
+def test_an_heir_is_not_ready_while_it_lacks_the_access():
+    async def scenario(bench):
+        await declare_old(bench)
+        await declare(bench, "new")
+        create = bench.store.create
+
+        async def fail(_kind, _obj):
+            raise Unavailable("a webhook is unreachable")
+
+        bench.store.create = fail
+        await delete_old(bench)
+        await asyncio.sleep(60)
+        assert await bench.names() == {}
+        assert (await bench.said("new")).startswith("False Applying")
+        bench.store.create = create
+        await asyncio.sleep(120)
+        assert (await bench.said("new")).startswith("True Ready")
 
     play(scenario)
