@@ -159,7 +159,7 @@ def _move_to_bucket(testbed: Testbed, partitions: int) -> None:
     try:
         wait_until(append_and_check, "the uploads", poll_s=0.5)
     except LoadError as error:
-        error.add_note(f"local segments: {testbed.segment_sizes(0)}")
+        error.add_note(f"local segments: {testbed.segment_sizes(0)}\n{testbed.cluster.tail()}")
         raise
 
 
