@@ -177,9 +177,14 @@ class _Retries:
     def __init__(self, rng: random.Random) -> None:
         self._backoff = _new_backoff(rng)
         self._succeeded = asyncio.Event()
+        self.waiting_count = 0
 
     async def wait(self) -> None:
-        await wait_for_event(self._succeeded, self._backoff.next_s())
+        self.waiting_count += 1
+        try:
+            await wait_for_event(self._succeeded, self._backoff.next_s())
+        finally:
+            self.waiting_count -= 1
 
     def end(self) -> None:
         self._succeeded.set()
@@ -760,8 +765,10 @@ class Archiver:
             await self._back_off(kind, failure)
             started_before = self._effects_started[kind]
             self.handle(event)
-            if self._effects_started[kind] == started_before:
-                # The protocol does not retry this effect, so no success would ever clear `is_failing`.
+            is_retried = self._effects_started[kind] != started_before
+            are_others_waiting = kind in self._backoffs and self._backoffs[kind].waiting_count > 0
+            if not is_retried and not are_others_waiting:
+                # No effect is left whose success would clear `is_failing`.
                 self._backoffs.pop(kind, None)
         else:
             if kind in self._backoffs:
