@@ -102,7 +102,7 @@ def heir_of(world: World, topic: Topic) -> Topic | None:
 def owner_or_heir(world: World, topic_name: str) -> Topic | None:
     """Return the Topic that manages a topic, or its heir if that Topic is being deleted.
 
-    This Topic decides with whom the topic is shared, so that other tenants can keep reading during a rename.
+    This Topic decides which tenants may read the topic, so that they keep their access during a rename.
     """
     owner = world.owner(topic_name)
     if owner is None or not owner.deleting:
