@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from strandline_broker.log.cold_reads import READ_THREADS
 from strandline_broker.log.file_worker import FILE_THREADS
 from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
+from strandline_broker.seams.disk import is_out_of_space
 from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -126,16 +127,23 @@ class Tasks:
         return Backoff(self._rng, first_s=FIRST_PAUSE_S, cap_s=LONGEST_PAUSE_S)
 
     async def _report_and_pause(self, work: Work, error: Exception, pause_s: float) -> None:
-        self.failures[name_of(work)] += 1
-        logger.error("%s failed, restarting in %.1f s", name_of(work), pause_s, exc_info=error)
+        self._report(name_of(work), error, f"failed, restarting in {pause_s:.1f} s")
         await asyncio.sleep(pause_s)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Forget a finished task, and report its exception. Only work that was passed to `spawn` can end with one."""
         self._running.pop(task, None)
-        if not task.cancelled() and task.exception() is not None:
-            self.failures[task.get_name()] += 1
-            logger.error("%s failed", task.get_name(), exc_info=task.exception())
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            self._report(task.get_name(), error, "failed")
+
+    def _report(self, name: str, error: BaseException, outcome: str) -> None:
+        """Count and log a failure. A full disk is not a bug in the task, so it gets no traceback."""
+        self.failures[name] += 1
+        if is_out_of_space(error):
+            logger.error("%s %s: %s; expand the volume or lower the retention", name, outcome, error)
+        else:
+            logger.error("%s %s", name, outcome, exc_info=error)
 
 
 def name_of(work: Work | Coroutine[object, object, None]) -> str:

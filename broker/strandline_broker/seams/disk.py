@@ -27,11 +27,17 @@ from typing import Protocol, final
 from mypy_extensions import mypyc_attr
 
 Buffer = bytes | bytearray | memoryview
+OUT_OF_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 
 
 @mypyc_attr(native_class=False)
 class DiskError(OSError):
     """A disk operation failed. `errno` gives the cause, such as ENOSPC for a full disk."""
+
+
+def is_out_of_space(error: BaseException) -> bool:
+    """Return whether the error reports a full disk or an exhausted disk quota."""
+    return isinstance(error, OSError) and error.errno in OUT_OF_SPACE_ERRNOS
 
 
 def is_out_of_descriptors(error: OSError) -> bool:

@@ -29,7 +29,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.seams.disk import is_out_of_descriptors
+from strandline_broker.seams.disk import OUT_OF_SPACE_ERRNOS, is_out_of_descriptors, is_out_of_space
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -57,9 +57,8 @@ FREE_BYTES: Final = 16 << 20
 
 _TRIAL_BYTES = 4096
 _ANNOUNCE_TIMEOUT_S = 10.0
-_FULL = (errno.ENOSPC, errno.EDQUOT)
 # The errors that only a write can cause: the disk is full, or the file system has become read-only.
-_WRITE_ONLY_ERRNOS = (*_FULL, errno.EROFS)
+_WRITE_ONLY_ERRNOS = (*OUT_OF_SPACE_ERRNOS, errno.EROFS)
 
 
 class DiskHealth:
@@ -141,7 +140,7 @@ class DiskHealthWatch:
                 f"a write failed because too many files are open; raise the limit (ulimit -n): {error}",
             )
             return
-        was_writable = self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
+        was_writable = self.health.failed(self._clock.monotonic(), full=is_out_of_space(error))
         if was_writable:
             logger.error("the disk is not writable; other brokers will take over where they can: %s", error)
             self._not_writable.set()
@@ -201,7 +200,7 @@ class DiskHealthWatch:
                 await self._run_blocking(self._try_to_write)
             except OSError as error:
                 logger.info("the disk is not writable yet: %s", error)
-                self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
+                self.health.failed(self._clock.monotonic(), full=is_out_of_space(error))
             else:
                 self.health.succeeded(self._clock.monotonic())
 
