@@ -88,7 +88,7 @@ RESERVED_SETTINGS = {
 FIRST_DELAY_S = 0.5
 LONGEST_DELAY_S = 10.0
 STABLE_AFTER_S = 10.0
-# How long to wait for an orphaned broker to exit after each signal.
+# How long to wait for orphaned brokers to exit after each signal.
 ORPHAN_STOP_TIMEOUT_S = 10.0
 
 
@@ -580,6 +580,7 @@ def broker_command(assignments: Sequence[str]) -> list[str]:
 
 def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
     """Stop brokers that outlived their supervisor. The caller must hold the data directory's lock."""
+    directories_by_pid = {}
     for broker_id in data_dir.broker_ids():
         try:
             pid = int(data_dir.pid_file(broker_id).read_text())
@@ -587,7 +588,11 @@ def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
             continue
         if _is_broker_of(pid, data_dir.broker_dir(broker_id)):
             note(f"broker {broker_id} (pid {pid}) outlived its supervisor; stopping it")
-            _stop_orphan(pid, data_dir.broker_dir(broker_id))
+            directories_by_pid[pid] = data_dir.broker_dir(broker_id)
+    # Without a controller, a broker cannot hand over its partitions and may use the whole timeout. So all stop together.
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        _signal_and_wait(directories_by_pid, number)
+    for broker_id in data_dir.broker_ids():
         data_dir.pid_file(broker_id).unlink(missing_ok=True)
 
 
@@ -596,19 +601,21 @@ def _is_broker_of(pid: int, directory: Path) -> bool:
     return os.fsencode(f"{directory}{os.sep}") in command_line(pid)
 
 
-def _stop_orphan(pid: int, directory: Path) -> None:
-    """Send SIGTERM, and then SIGKILL if the broker does not exit in time.
+def _signal_and_wait(directories_by_pid: dict[int, Path], number: signal.Signals) -> None:
+    """Send a signal to the orphans that still run, and wait a limited time for their exit.
 
     An orphan is not a child of this process, so its exit can only be detected by polling.
     """
-    for number in (signal.SIGTERM, signal.SIGKILL):
+
+    def running_pids() -> list[int]:
+        return [pid for pid, directory in directories_by_pid.items() if _is_broker_of(pid, directory)]
+
+    for pid in running_pids():
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
-        deadline = time.monotonic() + ORPHAN_STOP_TIMEOUT_S
-        while time.monotonic() < deadline:
-            time.sleep(_ORPHAN_POLL_S)
-            if not _is_broker_of(pid, directory):
-                return
+    deadline = time.monotonic() + ORPHAN_STOP_TIMEOUT_S
+    while running_pids() and time.monotonic() < deadline:
+        time.sleep(_ORPHAN_POLL_S)
 
 
 def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int, held_fd: int) -> int:
