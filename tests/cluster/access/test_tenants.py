@@ -13,7 +13,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import eventually, now, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 from tests.harness.share_client import Ack, ShareMember, acquired, alter_offsets
-from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
+from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, REFERENCE, SCRAM, account, acls, tenant_site
 from tests.simulation.store import MemoryStore as StoreClient
 
 from strandline_broker.api.topics import find_topic, new_topic_object
@@ -581,6 +581,22 @@ async def test_a_noisy_tenant_delays_no_other(site):
     site.slow.clear()
     await site.settle(5)
     assert sum("may have 2 Users" in site.condition(USER, "noisy", f"u{n}") for n in range(4)) == 2
+
+
+@with_tenants({"namespace": "shop", "limits": {"users": 1}})
+async def test_a_tenant_at_its_limit_can_rename_a_user(site):
+    spec = {"clusterRef": REFERENCE, "serviceAccountName": "app", "access": "Tenant"}
+    for name in ("old", "new"):
+        tracking = {"argocd.argoproj.io/tracking-id": f"shop:strandline.io/User:shop/{name}"}
+        site.put(USER, "shop", name, spec, annotations=tracking)
+        await site.settle()
+    site.user("shop", "extra")
+    await site.settle()
+    assert "takes over when that one is deleted" in site.condition(USER, "shop", "new")
+    site.delete(USER, "shop", "old")
+    await site.settle()
+    assert site.condition(USER, "shop", "new").startswith("Ready")
+    assert site.condition(USER, "shop", "extra").startswith("TenantLimitExceeded")
 
 
 @with_tenants(BY_LABEL)

@@ -574,16 +574,25 @@ def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[s
     """Replace the plans of the new Users that exceed their tenant's limit of Users.
 
     A User that is already in effect counts towards the limit but is never rejected, even if the limit was lowered. The
-    remaining places go to the oldest new Users. A new User that is invalid and stores nothing takes no place.
+    remaining places go to the oldest new Users. A new User that is invalid and stores nothing takes no place. Nor does
+    one whose username is taken, as in a rename, because `_resolve_conflicts` rejects it.
     """
     users = {
         key: plan.user for key, plan in plans.items() if plan.user and owner_namespace(key) in confinements
     }
     is_new = {key: not _was_in_effect(key, user, stored) for key, user in users.items()}
+    taken_usernames = {
+        user.username
+        for key, user in users.items()
+        if not is_new[key] and user.username in _stored_usernames(key, user, stored)
+    }
     counts: Counter[str] = Counter()
     for key in sorted(users, key=lambda key: (is_new[key], users[key].meta.creation_timestamp, key)):
         stores_nothing = plans[key].problem is not None and plans[key].narrows is None
-        if is_new[key] and stores_nothing:
+        # A copy of lost rules could let the User win the conflict, and a tenant may be able to forge that copy.
+        has_claim = any(_stored_usernames(key, users[key], stored))
+        loses_conflict = users[key].username in taken_usernames and not has_claim
+        if is_new[key] and (stores_nothing or loses_conflict):
             continue
         tenant = confinements[owner_namespace(key)].tenant
         limit = tenant.limits.get("users", tenancy.DEFAULT_MAX_USERS)
