@@ -263,9 +263,10 @@ MODE ?= replication
 simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
 
+# The models pass stand-ins to the rules of the product, which compiled modules reject. So COMPILED=1 has no effect.
 .PHONY: model
-model: $(STAMP) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
-	$(BIN)/python -m tests.model.run
+model: $(TOOLS) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
+	$(VENV)/bin/python -m tests.model.run
 
 .PHONY: fuzz
 fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs atheris]
