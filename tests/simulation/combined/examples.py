@@ -79,6 +79,7 @@ _GROUPS = fixed_schedule(
     step(2.0, "set-acls", users=[0, 1]),
     step(2.5, "share-tenant-topic", shared=True),
     step(3.0, "deny-workers", type="Group", name=GROUP, lasts=2.0),
+    step(3.5, "rename-user", prune_after=0.5),
     step(4.0, "set-acls", users=[1]),
     step(5.0, "pause-worker", worker=1, lasts=4.0, wait=2.0),
     step(6.0, "elect-unclean", alone=9.0, down=1.0),

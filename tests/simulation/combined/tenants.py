@@ -1,10 +1,12 @@
 """Two tenants, whose Topics and Users are in their own namespaces. Neither may gain access outside its prefix.
 
-`shop` has a topic and a share group, and sometimes shares the topic with `bank`. `bank` requests access to everything.
+`shop` has a topic and a share group, and sometimes shares the topic with `bank`. `bank` requests access to everything,
+and renames the User of its reports.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 import random
@@ -48,29 +50,37 @@ _PROBES = (
     ("Cluster", "kafka-cluster", "ClusterAction"),
 )
 _CHECK_DELAY_S = 0.1
+_REPORTS = "reports"
 
 
 class Tenants(Feature):
     """Adds the tenants to some of the schedules that enable authorization. `Shares` checks their share group."""
 
-    counts = ("tenant permissions checked", "tenant topics shared")
+    counts = ("tenant permissions checked", "tenant topics shared", "tenant users renamed")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._is_started = self._is_shared = self._was_shared = False
+        self._has_reports = False
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
-        """Draw changes of the share, and the ACLs that `bank` requests."""
+        """Draw changes of the share, the ACLs that `bank` requests, and its rename."""
         if any(step.kind == "enable-authorization" for step in draft.steps) and rng.random() < 0.5:
             draft.steps.append(Step(1.2, "add-tenants", {}))
             for _ in range(rng.randint(1, 3)):
                 draft.add_step(rng, "share-tenant-topic", {"shared": rng.random() < 0.6})
                 draft.add_step(rng, "claim-access", {"claim": rng.randrange(len(_CLAIMS))})
+            draft.add_step(rng, "rename-user", {"prune_after": rng.choice((0.0, 0.5, 3.0))})
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
-        return {"add-tenants": self._add, "share-tenant-topic": self._share, "claim-access": self._claim}
+        return {
+            "add-tenants": self._add,
+            "share-tenant-topic": self._share,
+            "claim-access": self._claim,
+            "rename-user": self._rename,
+        }
 
     def start(self) -> None:
         """Give the controllers access to the tenants' namespaces."""
@@ -106,6 +116,21 @@ class Tenants(Feature):
         await self.world.cluster.accepts_changes.wait()
         if self._is_started:
             self._apply_user("bank", authorization=acls(_CLAIMS[details["claim"]]))
+
+    async def _rename(self, details: dict[str, Any]) -> None:
+        """Declare a User, declare it again under another name, and prune the first."""
+        if not self._is_started:
+            return
+        cluster = self.world.cluster
+        for name, pause_s in (("old-reports", 1.0), ("new-reports", details["prune_after"])):
+            await cluster.accepts_changes.wait()
+            self._apply(USER, "bank", name, serviceAccountName=_REPORTS, access="Tenant")
+            self._has_reports = True
+            await asyncio.sleep(pause_s)
+        await cluster.accepts_changes.wait()
+        server = cluster.namespaces["bank"]
+        server.delete_if(USER, "old-reports", server.get(USER, "old-reports")["metadata"]["uid"], [])
+        self.journal.count("tenant users renamed")
 
     def _apply_user(self, namespace: str, **spec: Any) -> None:
         self._apply(USER, namespace, "app", serviceAccountName="app", access="Tenant", **spec)
@@ -144,21 +169,25 @@ class Tenants(Feature):
         for node, tenant, (kind, name, operation) in itertools.product(self._nodes(), TENANTS, _PROBES):
             self.journal.count("tenant permissions checked")
             is_allowed = name.startswith(f"{tenant}.") or (may_share and (name, operation) == (JOBS, "Read"))
-            if not is_allowed and _may(node, tenant, operation, kind, name):
+            if not is_allowed and _may(node, account(tenant), operation, kind, name):
                 yield "access granted", f"{node.host} lets {tenant} {operation} {kind} {name}"
 
     def pending(self) -> Iterator[Finding]:
-        """A withdrawn share must end on every broker, and the tenant's topic must exist."""
+        """A withdrawn share must end on every broker, the tenant's topic must exist, and a rename must keep the access."""
         if self._is_started:
             yield from self._excess(may_share=self._is_shared)
             if not any(self.world.live_partitions([JOBS])):
                 yield "stuck", f"{JOBS} does not exist"
+        if self._has_reports:
+            for node in self._nodes():
+                if not _may(node, account("bank", _REPORTS), "Read", "Topic", "bank.reports"):
+                    yield "stuck", f"{node.host} denies the renamed User its access"
 
 
-def _may(node: Node, tenant: str, operation: str, kind: str, name: str) -> bool:
+def _may(node: Node, username: str, operation: str, kind: str, name: str) -> bool:
     connection = SimpleNamespace(
         permissions=None,
-        principal=f"User:{account(tenant)}",
+        principal=f"User:{username}",
         peer=("10.0.0.1", 1),
         listener=SimpleNamespace(internal=False),
     )
