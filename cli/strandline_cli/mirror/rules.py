@@ -187,6 +187,9 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
             # The target already has this batch.
             start = stop = stop + header.size
             continue
+        if header.base_offset < end and stop > start:
+            # The checksum does not cover a batch's offset. The batch before this one may have the wrong offset too.
+            return damaged(name, header.base_offset, "its offsets overlap those of the batch before it")
         if header.base_offset < end:
             return Problem(
                 Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"

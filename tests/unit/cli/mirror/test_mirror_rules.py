@@ -180,6 +180,11 @@ def test_a_flipped_bit_is_damage_in_the_source(position):
     assert rules.take_batches("t-0", damaged + build(2), 1, None).reason is Reason.SOURCE_DAMAGED
 
 
+def test_overlapping_batches_are_damage_in_the_source_and_no_divergence():
+    records = build(0) + build(1 + 1024) + build(2)
+    assert rules.take_batches("t-0", records, 0, None).reason is Reason.SOURCE_DAMAGED
+
+
 def test_a_checkpoint_belongs_to_one_topic_id():
     stored = Checkpoint(
         9, epoch=0, problem=Problem(Reason.DIVERGED, "text"), request=Selector("a", True), final=True
