@@ -35,7 +35,8 @@ All consumers at the log end fetch the same offset within moments of each other,
 """
 CHECK_INTERVAL_S: Final = 0.5
 _CHECKED_BYTES: Final = 1 << 20
-"""The default of `max.partition.fetch.bytes`. A check covers the batches that begin within this size."""
+"""The default of `max.partition.fetch.bytes`. A check covers the batches that begin within this size, and the next one,
+which confirms their offsets."""
 _MAX_TRACKED: Final = 16_384
 """The most offsets to remember. At this limit all are forgotten, and a stuck consumer soon adds its offset again."""
 
@@ -92,15 +93,15 @@ class RepeatedReads:
         if log.failed:
             return
 
-        def locate() -> tuple[ReadableFile, int, int]:
+        def locate() -> tuple[ReadableFile, int, int, int]:
             segment = log.segments[log.segment_of(offset)]
             position = segment.position_of(offset)
             segment.require_cached(position, 0)
-            return segment.file, position, segment.size
+            return segment.file, position, segment.size, segment.next_offset
 
         try:
-            file, start, end = await log.when_cached(locate)
-            await self._loop.run_in_executor(self._executor, _verify, file, start, end)
+            file, start, end, end_offset = await log.when_cached(locate)
+            await self._loop.run_in_executor(self._executor, _verify, file, start, end, end_offset)
         except (CorruptBatch, KafkaError, OSError) as error:
             logger.info("%s: a consumer keeps fetching offset %d: %s", log.directory, offset, error)
             if not log.failed:
@@ -108,8 +109,15 @@ class RepeatedReads:
         self._next_check_at = self._loop.time() + CHECK_INTERVAL_S
 
 
-def _verify(file: ReadableFile, start: int, end: int) -> None:
-    """Verify the checksums of the first batches between two positions. Blocks. Raises CorruptBatch, OSError."""
+def _verify(file: ReadableFile, start: int, end: int, end_offset: int) -> None:
+    """Verify the first batches between two positions. Blocks. Raises CorruptBatch, OSError.
+
+    The checksums do not cover the offsets, which must rise and stay below the segment's `end_offset`.
+    """
+    next_offset = 0
     for position, header in sharing_gil(iter_verified(file, start, end)):
-        if position + header.size >= start + _CHECKED_BYTES:
+        if header.base_offset < next_offset or header.next_offset > end_offset:
+            raise CorruptBatch(file.path, position, f"offset {header.base_offset} is out of order")
+        next_offset = header.next_offset
+        if position >= start + _CHECKED_BYTES:
             return

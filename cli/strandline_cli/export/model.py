@@ -119,15 +119,16 @@ def covered_offsets(data: Buffer, wanted: range) -> range:
     """
     next_offset = wanted.start
     # The format of each batch is checked before `iter_batches` reads its header.
-    _check_format(data, 0)
+    check_format(data, 0)
     for position, header in iter_batches(data):
         next_offset = header.next_offset
         if next_offset >= wanted.stop:
             break
-        _check_format(data, position + header.size)
+        check_format(data, position + header.size)
     return range(wanted.start, min(next_offset, wanted.stop))
 
 
-def _check_format(data: Buffer, position: int) -> None:
+def check_format(data: Buffer, position: int) -> None:
+    """Raise DecodeError if the batch at `position` has another format than version 2."""
     if position + MAGIC_OFFSET < len(data) and data[position + MAGIC_OFFSET] != MAGIC:
         raise DecodeError("a batch is damaged, or has the message format of Kafka 0.10 or older")

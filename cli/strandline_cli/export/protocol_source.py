@@ -24,7 +24,8 @@ from strandline_broker.errors import DecodeError, EncodeError, ErrorCode
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import crc_ok, iter_batches
+from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.primitives import Buffer
 from strandline_cli.client import denials, gaps
 from strandline_cli.client.connection import RECORD_TIMEOUT_S
 from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError
@@ -34,6 +35,7 @@ from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError, error_of
 from strandline_cli.client.protocol.topic_router import TopicRouter
 from strandline_cli.errors import CommandError
+from strandline_cli.export.intact import intact_batches
 from strandline_cli.export.model import (
     NEXT_STEPS,
     Abort,
@@ -291,9 +293,13 @@ class ProtocolSource:
                 if isinstance(row, RequestError):
                     results[partition] = row
                     continue
-                slice_ = _slice_of(snapshot, partition, unread[partition], row)
+                try:
+                    slice_ = _slice_of(snapshot, partition, unread[partition], row)
+                except DecodeError as error:
+                    results[partition] = RequestError(SIDE, str(error), ErrorCode.CORRUPT_MESSAGE)
+                    continue
                 if slice_.offsets:
-                    results[partition] = _before_damage(slice_)
+                    results[partition] = slice_
         return results
 
     async def _fetch(
@@ -380,45 +386,18 @@ class ProtocolSource:
 
 
 def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Slice:
-    """Return the slice in a successful row of a Fetch response. Raises MissingRecordsError."""
-    data = row.records or b""
-    try:
-        offsets = covered_offsets(data, unread)
-    except DecodeError as error:
-        gap = Gap(unread, Cause.UNAVAILABLE)
-        raise MissingRecordsError(
-            snapshot.topic, partition, gap, f"{error}; {NEXT_STEPS[gap.cause]}"
-        ) from None
+    """Return the intact slice in a successful row of a Fetch response. Raises DecodeError and MissingRecordsError."""
+    data = intact_batches(row.records or b"", unread, row.high_watermark)
+    offsets = covered_offsets(data, unread)
     if offsets:
-        loss = _find_loss(snapshot.partitions[partition], offsets, row)
+        loss = _find_loss(snapshot.partitions[partition], offsets, data, row)
         if loss is not None:
             raise MissingRecordsError(snapshot.topic, partition, loss, NEXT_STEPS[loss.cause])
     aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
     return Slice(partition, data, offsets, aborts)
 
 
-def _before_damage(slice_: Slice) -> Slice | RequestError:
-    """Return the part of a slice that precedes any damaged batch, or a temporary error if that batch is the first.
-
-    The read then fetches the damaged batch repeatedly, which makes a Strandline broker verify and repair the batch.
-    """
-    data = memoryview(slice_.data)
-    start, stop = slice_.offsets.start, slice_.offsets.stop
-    intact_end = start
-    for position, header in iter_batches(data):
-        if header.base_offset >= stop:
-            break
-        if not crc_ok(data[position : position + header.size]):
-            if intact_end <= start:
-                return RequestError(SIDE, "a batch that fails its checksum", ErrorCode.CORRUPT_MESSAGE)
-            return slice_._replace(offsets=range(start, intact_end))
-        intact_end = header.next_offset
-        if intact_end >= stop:
-            break
-    return slice_
-
-
-def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
+def _find_loss(state: PartitionState, offsets: range, data: Buffer, row: Any) -> Gap | None:
     """Return the offsets whose records were lost although the fetch has succeeded, or None.
 
     A loss shows in two ways. The first batch may start after the requested offset, for a reason other than compaction.
@@ -426,7 +405,7 @@ def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
     again.
     """
     is_epoch_known = state.leader_epoch >= 0
-    for position, header in iter_batches(row.records):
+    for position, header in iter_batches(data):
         if position == 0 and header.base_offset > offsets.start:
             skipped = range(offsets.start, min(header.base_offset, offsets.stop))
             extent = Extent(row.log_start_offset, row.log_start_offset, row.high_watermark)

@@ -33,6 +33,7 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.batch import iter_batches
 from strandline_cli.client.protocol import reads
 from strandline_cli.client.protocol.errors import RequestError, check
+from strandline_cli.export.intact import intact_batches
 from strandline_cli.export.model import Abort, Slice, covered_offsets
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import Cluster
@@ -465,10 +466,11 @@ class Follower:
             self._partitions[number] = self._partitions.pop(number)
 
     def _slice_of(self, number: int, offset: int, row: Any) -> Slice:
-        """Return a response's batches from `offset` on. Raises RequestError for damaged or deleted records."""
-        data = row.records or b""
+        """Return a response's intact batches from `offset` on. Raises RequestError for damaged or deleted records."""
+        unread = range(offset, reads.MAX_OFFSET)
         try:
-            offsets = covered_offsets(data, range(offset, reads.MAX_OFFSET))
+            data = intact_batches(row.records or b"", unread, row.high_watermark)
+            offsets = covered_offsets(data, unread)
             first_offset = next((header.base_offset for _, header in iter_batches(data)), offset)
         except DecodeError as error:
             raise RequestError(self._cluster.side, f"at offset {offset}, {error}") from None

@@ -10,7 +10,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import eventually, run, until
 from tests.harness.mirrors import site
 
-from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.batch import Record, build_batch, iter_batches
 from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
 from strandline_cli.client.positions import Kind, Position
 from strandline_cli.client.protocol.connections import Connections
@@ -108,11 +108,15 @@ class Place:
             await reading
         return caught.value.gap
 
+    def file_with(self, number):
+        """Return the file on the volume that has the record with this number."""
+        (inode,) = (inode for _, inode in self.site.made.disk(0).files() if b"%300d" % number in inode.data)
+        return inode
+
     def damage_on_volume(self, number):
         """Flip one bit of the record with this number."""
-        value = b"%300d" % number
-        (inode,) = (inode for _, inode in self.site.made.disk(0).files() if value in inode.data)
-        inode.flip(inode.data.index(value))
+        inode = self.file_with(number)
+        inode.flip(inode.data.index(b"%300d" % number))
 
     def segments(self):
         return sorted(key for key in self.bucket.objects if key.endswith(".seg"))
@@ -228,6 +232,30 @@ def test_a_read_makes_the_broker_repair_a_damaged_batch(play):
         await place.uploaded(4)
         place.damage_on_volume(2)
         assert await place.values() == [0, 1, 2, 3]
+
+    play(scenario, "protocol", **{"local.retention.bytes": "-2"})
+
+
+@pytest.mark.parametrize(
+    ("number", "position", "mask"),
+    [
+        pytest.param(2, 4, 1, id="offset beyond the end"),
+        pytest.param(3, 4, 1, id="offset of the last batch"),
+        pytest.param(2, 7, 1, id="offset of the next batch"),
+        pytest.param(2, 7, 2, id="lower offset"),
+        pytest.param(2, 8, 128, id="negative length"),
+        pytest.param(2, 16, 2, id="format version"),
+    ],
+)
+def test_a_read_makes_the_broker_repair_a_header_field_without_a_checksum(play, number, position, mask):
+    async def scenario(place):
+        await place.write(range(4))
+        await place.uploaded(4)
+        inode = place.file_with(number)
+        batch_starts = [start for start, _ in iter_batches(bytes(inode.data))]
+        inode.flip(batch_starts[number] + position, mask)
+        assert await place.values() == [0, 1, 2, 3]
+        assert [header.base_offset for _, header in iter_batches(bytes(inode.data))] == [0, 1, 2, 3]
 
     play(scenario, "protocol", **{"local.retention.bytes": "-2"})
 

@@ -7,6 +7,7 @@ import pytest
 from tests.harness.in_process import eventually, leads, run
 from tests.harness.mirrors import site
 
+from strandline_broker.wire.batch import iter_batches
 from strandline_cli.export.rows import convert_slices
 from strandline_cli.mirror import calls
 from strandline_cli.table.checkpoint import Checkpoint, Position
@@ -176,5 +177,45 @@ def test_compaction_stalls_only_after_a_pause_beyond_delete_retention(tmp_path, 
             assert caught.value.problem.reason is TableReason.TOMBSTONES_MAY_BE_MISSING
             assert await read(follow(cluster, earlier, (AcceptedLoss(0, 1, 8),))) == [b"other"] * 6
             assert await read(follow(cluster)) == [b"other"] * 6, "a new table needs no old tombstone"
+
+    run(scenario())
+
+
+def file_with(cluster, value):
+    (inode,) = (inode for _, inode in cluster.made.disk(0).files() if value in inode.data)
+    return inode
+
+
+def test_the_follower_waits_at_a_damaged_batch_so_that_the_broker_finds_it(tmp_path):
+    async def scenario():
+        async with site(tmp_path, "source") as cluster:
+            await cluster.create(TOPIC, 1, {})
+            # The broker verifies only the first MiB of a repeated fetch.
+            intact = [bytes(600_000)] * 2
+            for value in (*intact, b"damaged value"):
+                await cluster.produce(TOPIC, value)
+            inode = file_with(cluster, b"damaged value")
+            inode.flip(inode.data.index(b"damaged value"))
+            follower = follow(cluster)
+            assert await read(follower) == intact
+            assert follower.positions[0].next_offset == 2
+            assert cluster.broker.replicas.find(TOPIC, 0).log.damage
+
+    run(scenario())
+
+
+def test_a_damaged_offset_does_not_reach_the_checkpoint(tmp_path):
+    async def scenario():
+        async with site(tmp_path, "source") as cluster:
+            await cluster.create(TOPIC, 1, {})
+            values = [b"first value", b"last value"]
+            for value in values:
+                await cluster.produce(TOPIC, value)
+            inode = file_with(cluster, b"last value")
+            _, (last_start, _) = iter_batches(bytes(inode.data))
+            inode.flip(last_start + 4)
+            follower = follow(cluster)
+            assert await read(follower) == values
+            assert follower.positions[0].next_offset == 2
 
     run(scenario())
