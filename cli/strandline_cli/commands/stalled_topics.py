@@ -7,8 +7,9 @@ wrong, and the command deletes the object directly from the store of the local c
 - The object is *stalled* and manages no partitions. Its topic could not be created, or it *conflicts* with an older
   Topic that declares the same topic name. Brokers do not know such an object, so DeleteTopics cannot delete it. `find`
   returns these objects.
-- The object has `deletionPolicy: Retain`, and the user typed kubectl's word order, `delete topic`. kubectl would keep
-  the records, but DeleteTopics ignores the policy. `find_retaining` returns these objects.
+- The user typed kubectl's word order, `delete topic`, and kubectl would keep the records. The object either has
+  `deletionPolicy: Retain`, or was renamed, so that another Topic inherits its topic. DeleteTopics ignores both.
+  `find_retaining` returns these objects.
 
 The command passes each such object to `warn_about_records` and then to `delete`.
 """
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -27,6 +29,15 @@ from strandline_cli.store.layout import open_store
 from strandline_cluster.model import TOPIC, Object, Topic
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import Conflict, NotFound
+from strandline_operator.controller.topics.ownership import find_heir
+
+
+class Retaining(NamedTuple):
+    """A Topic object whose deletion keeps the records."""
+
+    topic: Object
+    reason: str
+    """Why the records stay. The text follows the object's name in a message."""
 
 
 async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
@@ -59,7 +70,7 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
     return without_partitions | conflicting
 
 
-async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
+async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Retaining]:
     """Return the Topics that `names` select and whose deletion keeps the records. The keys are the given names.
 
     Only Topics that a user has declared count. A Topic that was created for a Kafka client's request is left out, and
@@ -67,14 +78,20 @@ async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Obje
     """
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
-    retaining: dict[str, Object] = {}
-    for obj in objects:
-        topic = Topic.from_object(obj)
-        if topic.deletion_policy != "Retain" or topic.created_by_kafka_admin or _is_conflicting(obj):
+    topics = [Topic.from_object(obj) for obj in objects]
+    remaining = [topic for topic in topics if topic.name not in names]
+    retaining: dict[str, Retaining] = {}
+    renamed: dict[str, Retaining] = {}
+    for obj, topic in zip(objects, topics, strict=True):
+        if topic.is_from_client or _is_conflicting(obj):
             continue
-        for name in _matching_names(topic, names):
-            retaining[name] = obj
-    return retaining
+        heir = find_heir(topic, remaining) if topic.name in names else None
+        if heir is not None:
+            renamed[topic.name] = Retaining(obj, f"leaves its records to topic/{heir.name}")
+        elif topic.deletion_policy == "Retain" and not topic.created_by_kafka_admin:
+            for name in _matching_names(topic, names):
+                retaining[name] = Retaining(obj, "has deletionPolicy Retain")
+    return retaining | renamed
 
 
 def _matching_names(topic: Topic, names: Sequence[str]) -> set[str]:

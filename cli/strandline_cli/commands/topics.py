@@ -716,7 +716,8 @@ def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> No
     deletes, and prompts on a terminal.
 
     In a data directory, the name of a Topic object that conflicts with an older one deletes only that object. As with
-    kubectl, so does `strandline delete topic NAME` for a Topic from a manifest with deletionPolicy Retain.
+    kubectl, so does `strandline delete topic NAME` for a Topic from a manifest that has deletionPolicy Retain, or
+    whose topic another Topic declares too, as after a rename.
     """
     if target.server:
         _delete_topics(
@@ -743,8 +744,8 @@ def _objects_to_delete_alone(data_dir: Path, names: Sequence[str]) -> dict[str, 
     """Return the Topic objects to delete from the store while their records stay, by the name that the user gave.
 
     These are the objects that manage no partitions (see `stalled_topics`). If the user typed kubectl's word order,
-    `delete topic NAME`, they also include the objects with deletionPolicy Retain, because kubectl would keep their
-    records. This function prints a warning for each of those.
+    `delete topic NAME`, they also include the objects whose records kubectl would keep. This function prints a
+    warning for each of those.
     """
     import asyncio
 
@@ -759,10 +760,10 @@ def _objects_to_delete_alone(data_dir: Path, names: Sequence[str]) -> dict[str, 
     retaining = asyncio.run(stalled_topics.find_retaining(data_dir, names))
     for name in sorted(retaining.keys() - stalled.keys()):
         warn(
-            f"topic/{name} has deletionPolicy Retain, so only the object is deleted, as with kubectl; to delete the "
-            f"topic and its records: strandline topics delete {topic_name(retaining[name])}"
+            f"topic/{name} {retaining[name].reason}, so only the object is deleted, as with kubectl; to delete the "
+            f"topic and its records: strandline topics delete {topic_name(retaining[name].topic)}"
         )
-    return retaining | stalled
+    return {name: entry.topic for name, entry in retaining.items()} | stalled
 
 
 def _delete_topics(

@@ -404,7 +404,9 @@ def problems(objects: Iterable[Object]) -> list[str]:
 
 def _label_of(obj: Object) -> str:
     """Return the kind and the name of an object, as in `Topic orders` or `Topic team-a/orders`."""
-    name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
+    # The topic name of a conflicting Topic would point at the other Topic, which has the records.
+    is_conflicting = condition(obj.get("status") or {}, "Ready").get("reason") == Reason.RESOURCE_CONFLICT
+    name = topic_name(obj) if obj["kind"] == TOPIC and not is_conflicting else obj["metadata"]["name"]
     namespace = obj["metadata"].get("namespace")
     return f"{obj['kind']} {namespace}/{name}" if namespace else f"{obj['kind']} {name}"
 

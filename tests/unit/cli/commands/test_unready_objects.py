@@ -121,3 +121,27 @@ def test_kubectls_spelling_keeps_the_records_of_a_topic_with_the_policy_retain(c
     assert cluster.objects(TOPIC) == []
     slices = map(PartitionSet.from_object, cluster.objects(PARTITION_SET))
     assert [slice_.deleting for slice_ in slices if slice_.topic_name == "orders"] == [False]
+
+
+@pytest.mark.parametrize("old_name", ["orders", "first"])
+def test_kubectls_spelling_finishes_a_rename_and_keeps_the_records(cluster, old_name):
+    for name in (old_name, "renamed"):
+        cluster.add_topic(name, topicName="orders", partitions=1, replicas=1, deletionPolicy="Delete")
+    result = invoke("delete", "topic", old_name, "--data-dir", cluster.path)
+    assert (result.exit_code, "to topic/renamed" in result.stderr) == (0, True)
+    cluster.settle()
+    assert [obj["metadata"]["name"] for obj in cluster.objects(TOPIC)] == ["renamed"]
+    slices = map(PartitionSet.from_object, cluster.objects(PARTITION_SET))
+    assert [slice_.deleting for slice_ in slices if slice_.topic_name == "orders"] == [False]
+
+
+def test_a_topic_that_is_deleted_too_inherits_nothing(cluster):
+    for name in ("orders", "renamed"):
+        cluster.add_topic(name, topicName="orders", partitions=1, replicas=1, deletionPolicy="Delete")
+    assert asyncio.run(stalled_topics.find_retaining(cluster.path, ["orders", "renamed"])) == {}
+
+
+def test_status_names_the_object_that_conflicts(cluster):
+    for name in ("orders", "second"):
+        cluster.add_topic(name, topicName="orders", partitions=1, replicas=1)
+    assert "Topic second: ResourceConflict" in invoke("status", "--data-dir", cluster.path).stdout
