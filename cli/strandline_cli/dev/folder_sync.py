@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from strandline_cli.dev.loss_guard import LossGuard
-from strandline_cli.store.apply_plan import ApplyPlanner
+from strandline_cli.store.apply_plan import BEING_DELETED, ApplyPlanner
 from strandline_cli.store.applying import (
     Planned,
     label_namespaces,
@@ -34,9 +34,9 @@ from strandline_cli.store.applying import (
     write_each,
 )
 from strandline_cli.store.declarations import ANNOTATION_SOURCE
-from strandline_cli.store.namespaces import store_in
+from strandline_cli.store.namespaces import namespaced_objects, store_in
 from strandline_cli.store.object_change import Applied, ObjectChange
-from strandline_cluster.model import CLUSTER, TOPIC, Topic
+from strandline_cluster.model import CLUSTER, TOPIC, USER, Object, Topic
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import (
     Conflict,
@@ -52,6 +52,7 @@ from strandline_cluster.validation.manifests import (
     manifest_files,
 )
 from strandline_cluster.validation.schema import ManifestError
+from strandline_operator.controller.topics.ownership import find_heir
 
 _REPLICAS = "replicas"
 
@@ -114,6 +115,9 @@ class FolderSync:
         self._namespaces: dict[ManifestKey, str] = {}
         # For each applied object whose manifest is gone, the number of consecutive polls that have missed it.
         self._missing_polls: dict[ManifestKey, int] = {}
+        # Whether the last poll could not apply a manifest because its object was still being deleted.
+        self._awaits_deletion = False
+        self._has_reported_leftovers = False
         # The lines that `_report_once` has printed since the directory last changed.
         self._reported: set[str] = set()
         self.content = FolderContent()
@@ -142,8 +146,8 @@ class FolderSync:
             self._report_once(f"{self._path} is missing; nothing is changed until it exists again")
             return []
         # A manifest that was missing in the last poll needs another poll before it is pruned, even if no file has
-        # changed.
-        if signature == self._signature and not self._missing_polls:
+        # changed. So does a manifest that waits for the end of a deletion.
+        if signature == self._signature and not self._missing_polls and not self._awaits_deletion:
             return []
         # Parsing thousands of files would block the controller, which shares this event loop.
         try:
@@ -161,11 +165,10 @@ class FolderSync:
         await label_namespaces(self._store, content)
         applied_topics = await self._apply(content)
         await self._prune(content)
-        if is_full_sync:
-            declared_topics = {
-                document.key.name for document in content.documents if document.key.kind == TOPIC
-            }
-            await self._report_leftovers(declared_topics)
+        # An invalid file may declare any object.
+        if not self._has_reported_leftovers and not content.bad_files:
+            await self._report_leftovers(content)
+            self._has_reported_leftovers = True
         self._signature = signature
         return applied_topics
 
@@ -200,12 +203,14 @@ class FolderSync:
 
     async def _write(self, documents: Sequence[Document], content: FolderContent) -> AsyncIterator[Planned]:
         """Apply the changed documents of `content`, and yield those that were accepted. Raises StoreError."""
+        self._awaits_deletion = False
         if not documents:
             return
         # An unchanged Cluster manifest still determines which namespace is the Cluster's own.
         clusters = [document for document in content.documents if document.key.kind == CLUSTER]
         planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await plan_each(planner, documents)
+        self._awaits_deletion = any(rejection.endswith(BEING_DELETED) for rejection in rejections)
         planned = await self._without_losses(planner, planned)
         # Topics can depend on the Cluster's defaults and tenants. If the Cluster's manifest was not accepted, or may be
         # among the invalid files, such Topics must wait, because they would be applied against the old Cluster.
@@ -334,21 +339,43 @@ class FolderSync:
             if stored_as[key] in declared_objects:
                 del self._applied[key], self._namespaces[key]
 
-    async def _report_leftovers(self, declared: set[str]) -> None:
-        """Report the Topics whose manifests were removed while this process was not running."""
-        objects, _ = await self._store.list(TOPIC)
-        for obj in objects:
+    async def _report_leftovers(self, content: FolderContent) -> None:
+        """Report the Topics and Users whose manifests were removed while this process was not running."""
+        applied = {key._replace(namespace=namespace) for key, namespace in self._namespaces.items()}
+        # The namespace in which an object is stored is unknown until its manifest is applied.
+        declared = {document.key for document in content.documents}
+        unapplied = {(key.kind, key.name) for key in declared - self._applied.keys()}
+        topics, _ = await self._store.list(TOPIC)
+        declared_topics = [
+            topic for topic in map(Topic.from_object, topics) if ManifestKey(TOPIC, topic.name) in applied
+        ]
+        users, _ = await self._store.list(USER)
+        for obj in (*topics, *users, *await namespaced_objects(self._store)):
             metadata = obj["metadata"]
-            if ANNOTATION_SOURCE in (metadata.get("annotations") or {}) and metadata["name"] not in declared:
+            key = ManifestKey(obj["kind"], metadata["name"], metadata.get("namespace") or "")
+            source = (metadata.get("annotations") or {}).get(ANNOTATION_SOURCE)
+            is_declared = key in applied or (key.kind, key.name) in unapplied
+            if source and not is_declared and not metadata.get("deletionTimestamp"):
+                advice = _leftover_advice(key, obj, declared_topics)
                 self._report(
-                    f"topic/{metadata['name']} came from {metadata['annotations'][ANNOTATION_SOURCE]}, which is gone; it "
-                    "stays (delete it with Kafka's tools, or restore the file and remove it while this runs)"
+                    f"{key.kind.lower()}/{key.path} is no longer in {source}; it stays until you {advice}"
                 )
 
     def _report_once(self, text: str) -> None:
         if text not in self._reported:
             self._reported.add(text)
             self._report(text)
+
+
+def _leftover_advice(key: ManifestKey, obj: Object, declared_topics: Sequence[Topic]) -> str:
+    """Return how to delete an object without a manifest. `declared_topics` are those of the Cluster's namespace."""
+    if key.kind == USER:
+        option = f" --namespace {key.namespace}" if key.namespace else ""
+        return f"run: strandline delete user {key.name}{option}"
+    heir = find_heir(Topic.from_object(obj), declared_topics)
+    if heir is not None:
+        return f"pass its records to topic/{heir.name} with: strandline delete topic {key.name}"
+    return "restore its manifest and remove it while this runs"
 
 
 def _depends_on_cluster(document: Document, change: ObjectChange) -> bool:

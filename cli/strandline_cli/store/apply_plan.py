@@ -69,6 +69,8 @@ from strandline_operator.controller.topics.adoption import adoption_patch, curre
 from strandline_operator.controller.topics.undelete import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 
+BEING_DELETED = "is being deleted; apply it again when it is gone"
+"""The end of the rejection of a manifest whose object still waits for its finalizer."""
 # The fields of a Cluster that commands write. Any other field came from a manifest.
 _SET_BY_COMMANDS = frozenset(
     ("replicas", "kafkaAdmin", "deletionPolicy", "tiering", "flush", "config", "cordonedBrokers", "drainedBrokers")
@@ -146,7 +148,7 @@ class ApplyPlanner:
             with contextlib.suppress(NotFound):
                 old = await store_in(self._store, namespace).get(kind, name)
         if old is not None and old["metadata"].get("deletionTimestamp"):
-            raise _rejection(document, "is being deleted; apply it again when it is gone")
+            raise _rejection(document, BEING_DELETED)
         try:
             if kind == CLUSTER:
                 change = self._plan_cluster(document, old, wanted)

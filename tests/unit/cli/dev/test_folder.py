@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from strandline_cli.dev.folder_sync import FolderSync
-from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, new_object
+from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, TOPIC_FINALIZER, new_object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Unavailable
 
@@ -206,7 +206,63 @@ def test_a_file_removed_during_downtime_is_reported_and_its_topic_stays(tmp_path
         b.folder = b.sync()  # a new start
         await b.look(4)
         assert set(await b.topics()) == {"orders"}
-        assert any("topic/orders came from a.yaml, which is gone; it stays" in line for line in b.said)
+        assert any("topic/orders is no longer in a.yaml; it stays" in line for line in b.said)
+
+    play(tmp_path / "m", scenario)
+
+
+def test_a_rename_during_downtime_is_reported_with_the_command_that_keeps_the_records(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
+        await b.look()
+        b.write("a.yaml", TOPIC_TEXT.replace("partitions", "topicName: orders, partitions") % ("renamed", 3))
+        b.folder = b.sync()
+        await b.look()
+        assert b.said[-1].endswith("to topic/renamed with: strandline delete topic orders")
+
+    play(tmp_path / "m", scenario)
+
+
+def test_a_user_that_was_removed_during_downtime_is_reported_once(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        spec = "{clusterRef: {name: prod}, authentication: {type: scram-sha-512}}"
+        b.write("a.yaml", HEAD + f"kind: User\nmetadata: {{name: orders}}\nspec: {spec}\n")
+        await b.look()
+        b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
+        b.folder = b.sync()
+        await b.look(2)
+        assert sum(line.endswith("strandline delete user orders") for line in b.said) == 1
+
+    play(tmp_path / "m", scenario)
+
+
+def test_an_invalid_manifest_at_the_start_is_not_reported_as_removed(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
+        await b.look()
+        b.write("a.yaml", TOPIC_TEXT % ("orders", -3))
+        b.folder = b.sync()
+        await b.look()
+        assert not any("it stays" in line for line in b.said)
+        (b.path / "a.yaml").unlink()
+        await b.look()
+        assert any("it stays" in line for line in b.said)
+
+    play(tmp_path / "m", scenario)
+
+
+def test_a_manifest_is_applied_when_the_deletion_of_its_object_ends(tmp_path: Path) -> None:
+    async def scenario(b: Bench) -> None:
+        old = new_object(TOPIC, "orders", {"clusterRef": {"name": "dev"}})
+        old["metadata"]["finalizers"] = [TOPIC_FINALIZER]
+        uid = (await b.store.create(TOPIC, old))["metadata"]["uid"]
+        await b.store.delete_if(TOPIC, "orders", uid=uid)
+        b.write("a.yaml", TOPIC_TEXT % ("orders", 3))
+        await b.look(2)
+        release = {"op": "replace", "path": "/metadata/finalizers", "value": []}
+        await b.store.patch_if(TOPIC, "orders", uid=uid, tests=[], operations=[release])
+        await b.look()
+        assert set(await b.topics()) == {"orders"}
 
     play(tmp_path / "m", scenario)
 
