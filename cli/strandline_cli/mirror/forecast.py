@@ -108,7 +108,7 @@ async def _try_next_step(mirror: Mirror, partition: Partition) -> Problem | None
     if row is None or row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
         return None
     check(Side.SOURCE, row)
-    chunk = rules.take_batches(partition.name, row.records or b"", position, None)
+    chunk = rules.take_batches(partition.name, row.records or b"", position, None, row.high_watermark)
     if not isinstance(chunk, rules.Chunk):
         return chunk
     # An empty target has no record that a missing tombstone would have deleted.

@@ -184,7 +184,9 @@ class Records:
         # The log start in a response can be newer than its records, and must not move the next fetch past them.
         partition.deleted_below = min(row.log_start_offset, offset)
         partition.source_start = max(partition.source_start, partition.deleted_below)
-        chunk = rules.take_batches(partition.name, row.records or b"", target_end, partition.state.cut)
+        chunk = rules.take_batches(
+            partition.name, row.records or b"", target_end, partition.state.cut, row.high_watermark
+        )
         if chunk is None and target_end < offset and offset == row.high_watermark:
             # The source's log is empty, and starts after the target's end.
             end = offset if partition.state.cut is None else min(offset, partition.state.cut)

@@ -157,7 +157,9 @@ class Chunk(NamedTuple):
     """Whether compaction has removed the records of all these batches."""
 
 
-def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> Chunk | Problem | None:
+def take_batches(
+    name: str, records: Buffer, position: int, cut: int | None, high_watermark: int
+) -> Chunk | Problem | None:
     """Select the batches of a fetch response that continue the target's log, which ends at `position`.
 
     The result is one of:
@@ -194,6 +196,8 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
             return Problem(
                 Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"
             )
+        if header.base_offset > end and header.next_offset > high_watermark:
+            return chunk or damaged(name, end, "its offset is beyond the end of the partition")
         # Offsets without a record can precede the batch, or lie inside it.
         if first_gap is None and (
             header.base_offset > end or header.record_count <= header.last_offset_delta
