@@ -594,14 +594,21 @@ def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
     elif not is_owner or sets is None:
         outcome.actions.append(_release(topic, None))
     elif topic.deletion_policy != "Delete":
-        message = (
-            f"topic {topic.topic_name} stays, with its records (deletionPolicy Retain); re-apply the Topic to manage it "
-            "again, or re-apply it with deletionPolicy Delete and delete it to purge it"
-        )
+        message = _retained_message(topic, ownership.heir_of(world, topic))
         outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Retained", message)))
     else:
         return _decide_delete_policy(world, topic, sets)
     return outcome
+
+
+def _retained_message(topic: Topic, heir: Topic | None) -> str:
+    fact = f"topic {topic.topic_name} stays, with its records"
+    if heir is not None:
+        return f"{fact}, and the Topic {heir.name} adopts it"
+    return (
+        f"{fact} (deletionPolicy Retain); re-apply the Topic to manage it again, or re-apply it with deletionPolicy "
+        "Delete and delete it to purge it"
+    )
 
 
 def _decide_delete_policy(world: World, topic: Topic, sets: TopicSets) -> Outcome:

@@ -408,6 +408,17 @@ def test_a_stalled_watch_is_not_taken_for_the_absence_of_an_heir(namespace, list
     play(scenario)
 
 
+def test_the_event_of_a_retained_topic_names_its_heir():
+    async def scenario(bench):
+        await bench.declare("old", deletionPolicy="Retain")
+        await bench.declare("new")
+        await bench.delete("old")
+        (message,) = (notice.message for notice in bench.notices if notice.reason == "Retained")
+        assert message.endswith("the Topic new adopts it")
+
+    play(scenario)
+
+
 @pytest.mark.parametrize(("old", "new"), [("", "apps"), ("apps", ""), ("apps", "trusted")])
 def test_a_topic_in_another_namespace_is_no_heir(old, new):
     async def scenario(bench):
