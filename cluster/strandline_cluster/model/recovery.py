@@ -198,8 +198,8 @@ class Recovery:
     phase: RecoveryPhase = RecoveryPhase.DONE
     # The store's era. It rises, possibly by more than one, to tell the frozen brokers that they may follow the store again.
     era: int = 0
-    # The highest era of any frozen view when this recovery began. If a view of a later era appears, this record may itself
-    # come from a backup, so the controller starts a new incident.
+    # The highest era of the store or any frozen view when this recovery began. If a view of a later era appears, this
+    # record may itself come from a backup, so the controller starts a new incident.
     view_era: int = 0
     # The donor of each of `WRITTEN_BACK_KINDS`. Empty until the controller has chosen them.
     donors: dict[str, Donor] = field(default_factory=dict)

@@ -133,6 +133,21 @@ def test_lost_partitions_are_offline_until_their_write_back_is_accepted(tmp_path
     run(scenario())
 
 
+def test_lost_partitions_return_in_a_cluster_that_has_recovered_before(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            site.delete(CLUSTER_STATE)
+            await site.recovered()
+            await site.annotate(ANNOTATION_ACCEPT, site.recovery.incident)
+            await until(lambda: not site.recovery.is_held)
+            for _ in range(2):  # The first write-back is a recovery too.
+                await lose_slice(site, TOPIC, 0)
+                await write_back(site)
+            await site.assert_serves(b"old")
+
+    run(scenario())
+
+
 def test_a_retained_topic_is_not_replaced_after_all_processes_have_restarted(tmp_path):
     async def scenario():
         async with site_with_topic(tmp_path) as site:

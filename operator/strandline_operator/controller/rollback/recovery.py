@@ -135,7 +135,8 @@ def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Acti
         incident,
         RecoveryPhase.GATHERING,
         world.recovery.era,
-        _highest_era(world),
+        # Brokers that freeze later announce the store's era, which must not start another incident.
+        max(_highest_era(world), world.recovery.era),
         hold=world.recovery.hold,
         lost_phase=lost_phase,
     )
