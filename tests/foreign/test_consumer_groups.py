@@ -167,10 +167,10 @@ def change_members(group, residents, protocol, disturb, second="librdkafka"):
 
 
 def test_members_change_while_their_coordinator_is_killed(three_brokers, tmp_path):
-    admin = AdminClient({"bootstrap.servers": three_brokers.bootstrap, "log_level": 0})
-
     def kill_coordinator():
         await_full(three_brokers)
+        # An earlier client would still send the request to the previous coordinator.
+        admin = AdminClient({"bootstrap.servers": three_brokers.bootstrap, "log_level": 0})
         described = admin.describe_consumer_groups(["kills"], request_timeout=30)["kills"].result()
         three_brokers.crash(described.coordinator.id)
 

@@ -9,6 +9,7 @@ and adds advice.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from concurrent.futures import Future
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -34,6 +35,7 @@ _NEXT_STEPS = {
     "INVALID_RECORD": "a compacted topic needs a key in every record: use --key or --key-separator",
     "INVALID_TIMESTAMP": "see message.timestamp.before.max.ms and message.timestamp.after.max.ms of the topic",
     "LEADER_NOT_AVAILABLE": "retry, or find the cause with: strandline status",
+    "NOT_COORDINATOR": "retry, because another broker has become the coordinator",
     "MSG_SIZE_TOO_LARGE": "raise max.message.bytes of the topic",
 }
 
@@ -60,6 +62,18 @@ def result_of(future: Future[T]) -> T:
         raise failed(explain(error.args[0]), error.args[0]) from None
     except TimeoutError:
         raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s") from None
+
+
+def results_of(futures: Mapping[str, Future[T]], *, skip_failed: bool) -> dict[str, T]:
+    """Return the results of admin requests by name. A failure raises ClickException, or with `skip_failed` is omitted."""
+    results = {}
+    for name, future in futures.items():
+        try:
+            results[name] = result_of(future)
+        except click.ClickException:
+            if not skip_failed:
+                raise
+    return results
 
 
 def failed(message: str, error: KafkaError) -> click.ClickException:

@@ -203,11 +203,12 @@ def watch_group_start(
     If the offsets cannot be read, there is no warning, and the command still consumes.
     """
     from strandline_cli.client.admin.all_groups import AllGroups
-    from strandline_cli.client.admin.groups import committed_offsets
+    from strandline_cli.client.admin.committed import committed_offsets
     from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 
     # If the offsets cannot be read, the consumer reports the reason.
-    committed = committed_offsets(admin, [name], skip_failed=True).get(name, {})
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        committed = committed_offsets(admin, protocol, [name], skip_failed=True).get(name, {})
     earliest = known_offsets(admin, partitions, "earliest")
     watch.expect({partition: committed.get(partition, 0) for partition in partitions}, earliest)
     lost_by_partition = {}

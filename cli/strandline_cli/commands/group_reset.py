@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from strandline_cli.client.admin.all_groups import AllGroups, connect
-from strandline_cli.client.admin.groups import DEAD, SHARE, Group, Offsets, no_group
+from strandline_cli.client.admin.committed import Offsets
+from strandline_cli.client.admin.groups import DEAD, SHARE, Group, no_group
 from strandline_cli.client.completion import names_of
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import locate

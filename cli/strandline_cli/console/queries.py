@@ -22,7 +22,7 @@ import click
 
 from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.all_groups import AllGroups
-from strandline_cli.client.admin.groups import SHARE, Group
+from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.lookups import is_permitted_on_cluster
@@ -102,10 +102,19 @@ class Queries:
         """Return a target with its own clients and failures, so that concurrent requests do not share them."""
         return replace(self._target, clients=[], failures=deque(maxlen=self._target.failures.maxlen))
 
-    def _group_reader(self) -> AllGroups:
+    def group_reader(self) -> AllGroups:
+        """Return the cluster's groups, for the use of one request."""
         target, admin = self.connect()
         assert self._protocol is not None, "connected"
-        return AllGroups(target, admin, self._protocol)
+        return AllGroups(target, admin, self._protocol, self._replace_admin)
+
+    def _replace_admin(self, outdated: AdminClient) -> AdminClient:
+        """Replace the shared clients, unless another thread has already done so, and return the new admin client."""
+        with self._lock:
+            if self._admin is outdated:
+                self._admin = None
+        _, admin = self.connect()
+        return admin
 
     def _metadata(self) -> ClusterMetadata:
         from confluent_kafka import KafkaException
@@ -204,20 +213,16 @@ class Queries:
 
     def groups(self) -> GroupList:
         """Return the groups of every type, in order of name."""
-        groups = self._group_reader()
+        groups = self.group_reader()
         by_name, errors = groups.list_all()
         listings = [by_name[name] for name in sorted(by_name)]
         consuming = [listing for listing in listings if listing.is_consuming]
         described = groups.describe(consuming[:MAX_GROUPS], skip_failed=True)
         return GroupList(listings, described, groups.topic_progress(described), errors)
 
-    def find_group(self, name: str) -> Group:
-        """Return a consumer group or a share group."""
-        return self._group_reader().find(name)
-
     def group(self, name: str) -> GroupDetails:
         """Return a group's members and its progress in each partition."""
-        groups = self._group_reader()
+        groups = self.group_reader()
         group = groups.find(name)
         settings = self._share_settings(name) if group.type == SHARE else None
         return GroupDetails(group, groups.partition_lags(group), settings)

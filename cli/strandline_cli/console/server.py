@@ -320,9 +320,10 @@ class ConsoleServer:
         """Respond with the command that would move a group past a record. This changes nothing in the cluster."""
 
         def plan() -> dict[str, Any]:
-            group = self._queries.find_group(request.query.get("group", ""))
+            groups = self._queries.group_reader()
+            group = groups.find(request.query.get("group", ""))
             target, admin = self._queries.connect()
-            return skipping.plan(target, admin, group, *_position(request), self._cluster_options)
+            return skipping.plan(target, admin, groups, group, *_position(request), self._cluster_options)
 
         return _json(orjson.dumps(await self._search_workers.run(plan)))
 

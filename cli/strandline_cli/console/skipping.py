@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from strandline_cli.client.admin.groups import SHARE, Group, committed_offsets
+from strandline_cli.client.admin.groups import SHARE, Group
 from strandline_cli.client.positions import list_offsets
 from strandline_cli.client.reset_command import ClusterOptions, reset_command
 from strandline_cli.console import records
@@ -20,6 +20,7 @@ from strandline_cli.console import records
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
+    from strandline_cli.client.admin.all_groups import AllGroups
     from strandline_cli.client.connection import Target
 
 MAX_COUNTED_OFFSETS: Final = 10_000
@@ -34,6 +35,7 @@ def command(group: str, topic: str, partition: int, offset: int, options: Cluste
 def plan(
     target: Target,
     admin: AdminClient,
+    groups: AllGroups,
     group: Group,
     topic: str,
     partition: int,
@@ -52,7 +54,7 @@ def plan(
         return {"problem": "a shell cannot pass this group's name, because it contains a zero byte"}
     # This raises ClickException unless the record exists and the user may read it.
     records.read_record(target, admin, topic, partition, offset, uncommitted=True)
-    committed = committed_offsets(admin, [group.name])[group.name].get((topic, partition))
+    committed = groups.offsets(group).get((topic, partition))
     if committed is not None and committed > offset:
         return {"problem": f"the group is already past this record, at offset {committed}"}
     log_start = list_offsets(admin, [(topic, partition)], "earliest").get((topic, partition), 0)

@@ -15,6 +15,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, request_header_version
 from strandline_cli.client.admin import groups, protocol_admin, quotas, users
+from strandline_cli.client.admin.committed import committed_offsets
 from strandline_cli.client.connection import Target
 
 MAX_VERSIONS = {
@@ -22,6 +23,7 @@ MAX_VERSIONS = {
     ApiKey.METADATA: 5,
     ApiKey.LIST_GROUPS: 1,
     ApiKey.FIND_COORDINATOR: 1,
+    ApiKey.OFFSET_FETCH: 8,
     ApiKey.OFFSET_DELETE: 0,
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: 0,
 }
@@ -106,3 +108,37 @@ def test_only_temporary_errors_are_retried(broker):
         with pytest.raises(click.ClickException, match="Non empty group"):
             groups.delete_offsets(admin, "billing", [("orders", 0)])
         users.set_password(admin, "ada", "secret", "SCRAM-SHA-512", 4096)
+
+
+def fetched(group, code=ErrorCode.NONE):
+    """Return a group of an OffsetFetch response, which has committed in the first of two partitions."""
+    rows = [{"partition_index": 0, "committed_offset": 42}, {"partition_index": 1, "committed_offset": -1}]
+    return {"group_id": group, "error_code": code, "topics": [{"name": "orders", "partitions": rows}]}
+
+
+def test_only_the_offsets_of_a_moving_group_are_requested_again(broker):
+    denied = fetched("denied", ErrorCode.GROUP_AUTHORIZATION_FAILED)
+    broker.scripts[ApiKey.OFFSET_FETCH] = [
+        DISCONNECT,
+        {"groups": [denied, fetched("moving", ErrorCode.NOT_COORDINATOR), fetched("stable")]},
+        {"groups": [fetched("moving", ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)]},
+        {"groups": [fetched("moving")]},
+    ]
+    with connect(broker) as admin:
+        offsets = committed_offsets(None, admin, ["denied", "moving", "stable"], skip_failed=True)
+    assert offsets == {"moving": {("orders", 0): 42}, "stable": {("orders", 0): 42}}
+    assert [group.group_id for group in broker.requests[ApiKey.OFFSET_FETCH].groups] == ["moving"]
+
+
+@pytest.mark.parametrize("code", [ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.COORDINATOR_NOT_AVAILABLE])
+def test_a_group_without_a_coordinator_does_not_hide_the_offsets_of_others(broker, monkeypatch, code):
+    monkeypatch.setattr(protocol_admin, "TIMEOUT_S", 0)
+    (node,) = broker.scripts[ApiKey.FIND_COORDINATOR]
+    broker.scripts[ApiKey.FIND_COORDINATOR] = [{"error_code": code}, node, {"error_code": code}]
+    broker.scripts[ApiKey.OFFSET_FETCH] = [{"groups": [fetched("stable")]}]
+    with connect(broker) as admin:
+        offsets = committed_offsets(None, admin, ["failing", "stable"], skip_failed=True)
+        assert offsets == {"stable": {("orders", 0): 42}}
+        with pytest.raises(protocol_admin.BrokerError) as raised:
+            committed_offsets(None, admin, ["failing"])
+    assert raised.value.code is code

@@ -12,14 +12,15 @@ an instance from `connect`.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from strandline_broker.share.failures import FailedRecords
 from strandline_cli.client.admin import groups, share_groups
-from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
+from strandline_cli.client.admin.committed import Offsets, committed_offsets
+from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, PartitionLag
 from strandline_cli.client.admin.losses import total_failed, total_lost, with_losses
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
@@ -40,12 +41,27 @@ class TopicProgress(NamedTuple):
 
 
 class AllGroups:
-    """The groups of a cluster. All methods raise ClickException."""
+    """The groups of a cluster. All methods raise ClickException.
 
-    def __init__(self, target: Target, admin: AdminClient, protocol: ProtocolAdmin) -> None:
+    The admin client is replaced if a coordinator has moved. A caller that keeps `admin` for later requests about groups
+    passes `replace_admin`, which receives the outdated client and returns a new one.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        admin: AdminClient,
+        protocol: ProtocolAdmin,
+        replace_admin: Callable[[AdminClient], AdminClient] | None = None,
+    ) -> None:
         self._target = target
         self._admin = admin
         self._protocol = protocol
+        self._replace_admin = replace_admin
+
+    def _reconnect(self) -> AdminClient:
+        self._admin = self._replace_admin(self._admin) if self._replace_admin else self._target.admin()
+        return self._admin
 
     def list_all(self) -> tuple[dict[str, GroupListing], list[str]]:
         """Return the groups of all types by name, and the reasons why some may be missing.
@@ -82,7 +98,7 @@ class AllGroups:
     def describe(self, listings: Collection[GroupListing], *, skip_failed: bool) -> dict[str, Group]:
         """Return listed groups by name. `skip_failed` omits those that cannot be described."""
         consumers = [listing.name for listing in listings if listing.type != SHARE]
-        described = groups.describe_groups(self._admin, consumers, skip_failed=skip_failed)
+        described = groups.describe_groups(self._admin, consumers, self._reconnect, skip_failed=skip_failed)
         share_names = [listing.name for listing in listings if listing.type == SHARE]
         for name in share_names:
             try:
@@ -103,7 +119,7 @@ class AllGroups:
 
     def get(self, name: str) -> Group | None:
         """Return a group, or None if it does not exist."""
-        group = groups.describe_groups(self._admin, [name])[name]
+        group = groups.describe_groups(self._admin, [name], self._reconnect)[name]
         if group.members or group.state != groups.DEAD:
             return group
         # DEAD without members normally means that the group does not exist. librdkafka reports a share group in the same
@@ -127,7 +143,7 @@ class AllGroups:
     def offsets(self, group: Group) -> Mapping[Partition, int | None]:
         """Return the committed offsets of a consumer group, or the start offsets of a share group, which may be unknown."""
         if group.type != SHARE:
-            return groups.committed_offsets(self._admin, [group.name])[group.name]
+            return committed_offsets(self._admin, self._protocol, [group.name])[group.name]
         share_offsets = share_groups.start_offsets(self._protocol, group.name)
         return {partition: offset.start for partition, offset in share_offsets.items()}
 
@@ -161,7 +177,7 @@ class AllGroups:
         if group.type == SHARE:
             by_group = self._share_lags([group], None, skip_failed=False)
         else:
-            by_group = {group.name: groups.partition_lags(self._target, self._admin, group)}
+            by_group = {group.name: groups.partition_lags(self._target, self._admin, self._protocol, group)}
         return with_losses(self._admin, self._protocol, {group.name: group}, by_group)[group.name]
 
     def _group_lags(
@@ -169,7 +185,7 @@ class AllGroups:
     ) -> dict[str, list[PartitionLag]]:
         consumers = {name: group for name, group in described.items() if group.type != SHARE}
         shared = [group for group in described.values() if group.type == SHARE]
-        by_group = groups.group_lags(self._target, self._admin, consumers, topics)
+        by_group = groups.group_lags(self._target, self._admin, self._protocol, consumers, topics)
         return by_group | self._share_lags(shared, topics, skip_failed=True)
 
     def _share_lags(

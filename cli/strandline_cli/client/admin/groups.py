@@ -11,14 +11,14 @@ module computes the lag in three steps:
 2. Read the end offset of each partition.
 3. Count the records between the position and the end, with `client.counting`.
 
-Most requests go through librdkafka's admin client. Those that librdkafka lacks go through `ProtocolAdmin`.
+Most requests go through librdkafka's admin client. Those that librdkafka lacks go through `ProtocolAdmin`, and
+`committed` reads the committed offsets.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
-from concurrent.futures import Future
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,11 +27,12 @@ import click
 from strandline_broker.share.failures import FailedRecords
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import topics as admin_topics
+from strandline_cli.client.admin.committed import Offsets, committed_offsets
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
-from strandline_cli.client.results import explain, result_of
+from strandline_cli.client.results import explain, is_error, result_of, results_of
 from strandline_cluster.mirroring import is_copier_group_of
 
 if TYPE_CHECKING:
@@ -41,12 +42,8 @@ SHARE: Final = "share"
 """The type of a share group."""
 DEAD: Final = "dead"
 """The state of a group that does not exist."""
-_NO_OFFSET: Final = -1001
-"""librdkafka's offset for a partition in which the group has not committed."""
 _LIST_TIMEOUT_S: Final = 5.0
 """How long `list_other_groups` waits for each broker."""
-Offsets = dict[Partition, int]
-"""An offset for each partition, such as `{("orders", 0): 42}`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +158,11 @@ def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], li
 
 
 def describe_groups(
-    admin: AdminClient, names: Collection[str], *, skip_failed: bool = False
+    admin: AdminClient,
+    names: Collection[str],
+    reconnect: Callable[[], AdminClient],
+    *,
+    skip_failed: bool = False,
 ) -> dict[str, Group]:
     """Return the state and the members of consumer groups, by name.
 
@@ -170,26 +171,22 @@ def describe_groups(
 
     A request fails if the group's coordinator is unavailable, or if the user may list the group but not describe it.
     The failure raises ClickException, unless `skip_failed` is set, which omits the group from the result.
+
+    librdkafka remembers each group's coordinator, even after that broker has responded with NOT_COORDINATOR. Only a new
+    client finds the new coordinator, so this function then calls `reconnect` and repeats the request.
     """
+    from confluent_kafka import KafkaError
+
     if not names:
         return {}
     futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S)
+    moved = [name for name, future in futures.items() if is_error(future, KafkaError.NOT_COORDINATOR)]
+    if moved:
+        futures |= reconnect().describe_consumer_groups(moved, request_timeout=TIMEOUT_S)
     return {
         name: _group_from_description(result)
-        for name, result in _wait_for_results(futures, skip_failed=skip_failed).items()
+        for name, result in results_of(futures, skip_failed=skip_failed).items()
     }
-
-
-def _wait_for_results(futures: Mapping[str, Future[Any]], *, skip_failed: bool) -> dict[str, Any]:
-    """Wait for the request of each group. A failure raises ClickException, or with `skip_failed` omits the group."""
-    results = {}
-    for name, future in futures.items():
-        try:
-            results[name] = result_of(future)
-        except click.ClickException:
-            if not skip_failed:
-                raise
-    return results
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
@@ -199,27 +196,6 @@ def no_group(name: str, known: Iterable[str]) -> click.ClickException:
     return click.ClickException(
         f"there is no group {name}{did_you_mean(name, known)}; list them with: strandline groups"
     )
-
-
-def committed_offsets(
-    admin: AdminClient, names: Iterable[str], *, skip_failed: bool = False
-) -> dict[str, Offsets]:
-    """Return the committed offsets of each group. `skip_failed` omits a group whose request fails."""
-    from confluent_kafka import ConsumerGroupTopicPartitions as Request
-
-    # librdkafka accepts only one group per request.
-    futures = {
-        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=TIMEOUT_S)[name]
-        for name in names
-    }
-    offsets_by_group = {}
-    for name, result in _wait_for_results(futures, skip_failed=skip_failed).items():
-        offsets_by_group[name] = {
-            (partition.topic, partition.partition): partition.offset
-            for partition in result.topic_partitions
-            if partition.offset != _NO_OFFSET
-        }
-    return offsets_by_group
 
 
 def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
@@ -246,7 +222,11 @@ def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partiti
 
 
 def group_lags(
-    target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
+    target: Target,
+    admin: AdminClient,
+    protocol: ProtocolAdmin,
+    groups: Mapping[str, Group],
+    topics: Collection[str] | None = None,
 ) -> dict[str, list[PartitionLag]]:
     """Return the progress of many groups, by group name. If `topics` is given, other topics are ignored.
 
@@ -254,7 +234,7 @@ def group_lags(
     group is omitted if its offsets cannot be read. Offsets that only store the progress of a mirror are omitted too
     (see `_without_copier_offsets`).
     """
-    committed = committed_offsets(admin, groups, skip_failed=True)
+    committed = committed_offsets(admin, protocol, groups, skip_failed=True)
     positions_by_group = {}
     for name, offsets in committed.items():
         positions_by_group[name] = {
@@ -277,9 +257,11 @@ def total_lag(parts: Collection[int | None]) -> int | None:
     return None if None in parts else sum(filter(None, parts))
 
 
-def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
+def partition_lags(
+    target: Target, admin: AdminClient, protocol: ProtocolAdmin, group: Group
+) -> list[PartitionLag]:
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
-    committed = committed_offsets(admin, [group.name])[group.name]
+    committed = committed_offsets(admin, protocol, [group.name])[group.name]
     positions = _lag_positions(group, committed)
     ends = end_offsets(admin, positions)
     consumed = _without_copier_offsets(admin, {group.name: group}, {group.name: positions})[group.name]

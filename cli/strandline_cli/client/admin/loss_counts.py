@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
-from strandline_cli.client.admin import groups, topics
+from strandline_cli.client.admin import topics
+from strandline_cli.client.admin.committed import committed_offsets
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import sample_keys
@@ -38,7 +39,7 @@ _REQUEST_TIMEOUT_S: Final = 3.0
 _COUNTING_S: Final = 10.0
 """How long the caller waits for all results. Results that arrive later are discarded."""
 _MAX_GROUPS: Final = 1_000
-"""The most groups whose offsets are read. Each group needs its own request."""
+"""The most groups whose offsets are read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,11 +186,12 @@ def read_group_offsets(target: Target, topic_names: Collection[str]) -> GroupOff
 
 def _read_group_offsets(target: Target, topic_names: Collection[str]) -> Iterator[GroupOffsets]:
     """Yield the one result of `read_group_offsets`. This is a generator so that `_collect_in_time` can run it."""
-    _, admin = _connect_separately(target)
+    target, admin = _connect_separately(target)
     # `groups.list_groups` would wait much longer for a stalled broker.
     listed = result_of(admin.list_consumer_groups(request_timeout=_REQUEST_TIMEOUT_S))
     names = sorted({listing.group_id for listing in listed.valid if listing.group_id})
-    committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        committed = committed_offsets(admin, protocol, names[:_MAX_GROUPS], skip_failed=True)
     by_group = {}
     for group, offsets in committed.items():
         selected = {

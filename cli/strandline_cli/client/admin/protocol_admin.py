@@ -56,6 +56,7 @@ _VERSIONS: Final = {
     ApiKey.LIST_GROUPS: range(6),
     ApiKey.DESCRIBE_CONFIGS: range(1, 5),
     ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),
+    ApiKey.OFFSET_FETCH: range(8, 9),
     ApiKey.OFFSET_DELETE: range(1),
     ApiKey.DELETE_ACLS: range(1, 4),
     ApiKey.DESCRIBE_CLIENT_QUOTAS: range(2),
@@ -146,8 +147,7 @@ class ProtocolAdmin:
             try:
                 return attempt()
             except (BrokerError, NoResponseError) as error:
-                is_permanent = isinstance(error, BrokerError) and error.code not in RETRIABLE
-                if is_permanent or time.monotonic() >= deadline:
+                if not is_retriable(error) or time.monotonic() >= deadline:
                     raise
             if self._router is not None:
                 self._router.prefer_next_broker()
@@ -216,10 +216,19 @@ class ProtocolAdmin:
 
         This raises a retriable error while a coordinator is unavailable, so call it inside `retrying`.
         """
+        grouped, errors = self.find_coordinators(keys, key_type)
+        if errors:
+            raise errors[min(errors)]
+        return grouped
+
+    def find_coordinators(
+        self, keys: Collection[str], key_type: KeyType
+    ) -> tuple[dict[int, list[str]], dict[str, BrokerError]]:
+        """Like `by_coordinator`, but also return the error of each key without a coordinator, instead of raising it."""
         is_batched = self.supports(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION)
         batch_size = _KEYS_PER_REQUEST if is_batched else 1
         names = sorted(set(keys))
-        coordinators: dict[str, int] = {}
+        rows: dict[str, Any] = {}
         for start in range(0, len(names), batch_size):
             batch = names[start : start + batch_size]
             # The body has the fields of both forms, and the encoder uses those of the negotiated version. Older
@@ -228,14 +237,17 @@ class ProtocolAdmin:
             body = {"key_type": key_type, "key": batch[0], "coordinator_keys": batch}
             response = self.send_once(ApiKey.FIND_COORDINATOR, body)
             for row in getattr(response, "coordinators", [response]):
-                check(row)
-                coordinators[getattr(row, "key", batch[0])] = row.node_id
+                rows[getattr(row, "key", batch[0])] = row
         grouped: dict[int, list[str]] = {}
+        errors = {}
         for name in names:
-            if name not in coordinators:
-                raise error_of(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, name)
-            grouped.setdefault(coordinators[name], []).append(name)
-        return grouped
+            if name not in rows:
+                errors[name] = error_of(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, name)
+            elif rows[name].error_code:
+                errors[name] = error_of(rows[name].error_code, rows[name].error_message)
+            else:
+                grouped.setdefault(rows[name].node_id, []).append(name)
+        return grouped, errors
 
     def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
         """Return partitions grouped by leader and then by topic, such as `{1: {"orders": [0, 3]}}` for broker 1.
@@ -326,6 +338,13 @@ def connect(target: Target) -> Iterator[ProtocolAdmin]:
         # The client connects on first use. This request reports a wrong address or password before the block starts.
         admin.broker_ids()
         yield admin
+
+
+def is_retriable(error: click.ClickException) -> bool:
+    """Return whether a request that failed with this error may succeed later."""
+    if isinstance(error, BrokerError):
+        return error.code in RETRIABLE
+    return isinstance(error, NoResponseError)
 
 
 def error_of(code: ErrorCode, message: str | None, subject: str = "") -> BrokerError:

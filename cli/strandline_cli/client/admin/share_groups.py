@@ -19,7 +19,8 @@ import click
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.admin.groups import SHARE, Group, Member, Offsets
+from strandline_cli.client.admin.committed import Offsets
+from strandline_cli.client.admin.groups import SHARE, Group, Member
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check, error_of
 from strandline_cli.client.positions import Partition
 from strandline_cluster.group_config import DROPPED_PREFIX

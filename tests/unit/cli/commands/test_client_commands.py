@@ -320,7 +320,7 @@ def test_the_offsets_of_a_copier_have_no_lag(monkeypatch, name, topic, has_membe
         name, "classic", "empty", 0, "", [groups.Member("m", "c", "h", None, [])] * has_member
     )
     assert topic_lags(monkeypatch, admin, {name: group}) == {name: {topic: lag} if lag else {}}
-    assert groups.partition_lags(None, admin, group) == [groups.PartitionLag(topic, 0, 1, 5, lag, [])]
+    assert groups.partition_lags(None, admin, None, group) == [groups.PartitionLag(topic, 0, 1, 5, lag, [])]
 
 
 def test_an_error_without_a_message_is_named() -> None:

@@ -1,0 +1,131 @@
+"""Reads the offsets that consumer groups have committed.
+
+librdkafka can read them too, but it crashes the process if the response is NOT_COORDINATOR
+(https://github.com/confluentinc/librdkafka/issues/5040). Any failover can cause that response. This module therefore
+sends OffsetFetch with `ProtocolAdmin`, and retries at the new coordinator. It falls back to librdkafka only if that is
+impossible, as with Kerberos or with Kafka before 3.0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.protocol_admin import KeyType, ProtocolAdmin, check, is_retriable
+from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.positions import Partition
+from strandline_cli.client.results import results_of
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+Offsets = dict[Partition, int]
+"""An offset for each partition, such as `{("orders", 0): 42}`."""
+_NO_OFFSET: Final = -1
+"""The protocol's offset for a partition in which the group has not committed."""
+_GROUPS_PER_REQUEST: Final = 20
+"""Limits the size of a response, because each group may have offsets in thousands of partitions."""
+
+
+def committed_offsets(
+    admin: AdminClient, protocol: ProtocolAdmin, names: Collection[str], *, skip_failed: bool = False
+) -> dict[str, Offsets]:
+    """Return each group's offsets. A failure raises ClickException, or with `skip_failed` omits the group."""
+    if not names:
+        return {}
+    if not _can_fetch(protocol):
+        return _read_with_librdkafka(admin, names, skip_failed=skip_failed)
+    fetch = _Fetch(protocol, names, skip_failed=skip_failed)
+    try:
+        protocol.retrying(fetch.attempt)
+    except click.ClickException:
+        if not skip_failed:
+            raise
+    return {name: fetch.offsets[name] for name in names if name in fetch.offsets}
+
+
+def _can_fetch(protocol: ProtocolAdmin) -> bool:
+    try:
+        return protocol.supports(ApiKey.OFFSET_FETCH)
+    except click.ClickException:
+        return False  # librdkafka may still connect, and reports the failure otherwise.
+
+
+class _Fetch:
+    """Collects the offsets of groups over several attempts. The failure of one group does not affect the others."""
+
+    def __init__(self, protocol: ProtocolAdmin, names: Collection[str], *, skip_failed: bool) -> None:
+        self.offsets: dict[str, Offsets] = {}
+        self._protocol = protocol
+        self._skip_failed = skip_failed
+        self._pending = set(names)
+        """The groups that have neither been read nor been skipped."""
+
+    def attempt(self) -> None:
+        """Request the offsets of the pending groups. Raises ClickException if any group is still pending afterwards."""
+        by_coordinator, lookup_errors = self._protocol.find_coordinators(self._pending, KeyType.GROUP)
+        errors: dict[str, click.ClickException] = dict(lookup_errors)
+        for coordinator, names in by_coordinator.items():
+            errors |= self._read_from(coordinator, names)
+        if self._skip_failed:
+            errors = {name: error for name, error in errors.items() if is_retriable(error)}
+        self._pending = set(errors)
+        if errors:
+            raise errors[min(errors)]
+
+    def _read_from(self, coordinator: int, names: list[str]) -> dict[str, click.ClickException]:
+        """Add the offsets of one coordinator's groups to `offsets`, and return the errors of those that failed."""
+        errors: dict[str, click.ClickException] = {}
+        for start in range(0, len(names), _GROUPS_PER_REQUEST):
+            batch = names[start : start + _GROUPS_PER_REQUEST]
+            # None instead of a list of topics requests all topics of the group.
+            body = {"groups": [{"group_id": name, "topics": None} for name in batch]}
+            try:
+                response = self._protocol.send_once(ApiKey.OFFSET_FETCH, body, coordinator)
+            except click.ClickException as error:
+                return errors | dict.fromkeys(names[start:], error)
+            for group in response.groups:
+                try:
+                    self.offsets[group.group_id] = _offsets_of(group)
+                except click.ClickException as error:
+                    errors[group.group_id] = error
+        return errors
+
+
+def _offsets_of(group: Any) -> Offsets:
+    """Convert one group of an OffsetFetch response. Raises BrokerError."""
+    if group.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
+        return {}
+    check(group)
+    offsets = {}
+    for topic in group.topics:
+        for row in topic.partitions:
+            check(row, f"{topic.name}-{row.partition_index}")
+            if row.committed_offset != _NO_OFFSET:
+                offsets[topic.name, row.partition_index] = row.committed_offset
+    return offsets
+
+
+def _read_with_librdkafka(
+    admin: AdminClient, names: Collection[str], *, skip_failed: bool
+) -> dict[str, Offsets]:
+    from confluent_kafka import OFFSET_INVALID
+    from confluent_kafka import ConsumerGroupTopicPartitions as Request
+
+    # librdkafka accepts only one group per request.
+    futures = {
+        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=TIMEOUT_S)[name]
+        for name in names
+    }
+    offsets_by_group = {}
+    for name, result in results_of(futures, skip_failed=skip_failed).items():
+        offsets_by_group[name] = {
+            (partition.topic, partition.partition): partition.offset
+            for partition in result.topic_partitions
+            if partition.offset != OFFSET_INVALID
+        }
+    return offsets_by_group

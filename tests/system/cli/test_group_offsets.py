@@ -1,0 +1,64 @@
+"""The console and the commands read a group's offsets from real brokers, also after a failover."""
+
+import contextlib
+
+import pytest
+from benchmarks.cluster_view import await_full
+from benchmarks.clusters import StrandlineCluster
+from tests.harness.commands import strandline
+
+from strandline_cli.client.admin.committed import committed_offsets
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
+from strandline_cli.client.connection import Target
+from strandline_cli.console.queries import Queries
+
+CONFIG = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable": "false"}
+COMMITTED = {"billing": {("orders", 0): 1}}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Three brokers, on which the group `billing` has read one of three records."""
+    cluster = StrandlineCluster(tmp_path_factory.mktemp("offsets") / "cluster", "Strandline", "Fsync", CONFIG)
+    try:
+        cluster.start()
+        server = ("--server", cluster.bootstrap)
+        strandline("topics", "create", "orders", "--partitions", "1", *server)
+        strandline("produce", "orders", *server, stdin="a\nb\nc\n")
+        strandline("consume", "orders", "--group", "billing", "-n", "1", *server)
+        await_full(cluster)
+        yield cluster
+    finally:
+        cluster.discard()
+
+
+def test_librdkafka_reads_the_offsets_if_only_it_supports_the_settings(cluster, tmp_path):
+    admin = Target(cluster.bootstrap, tmp_path, {}).admin()
+    kerberos = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI"}
+    target = Target(cluster.bootstrap, tmp_path, kerberos, clients=[admin])
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        assert committed_offsets(admin, protocol, ["billing", "new"]) == COMMITTED | {"new": {}}
+
+
+def test_the_offsets_of_more_groups_than_fit_in_one_request(cluster, tmp_path):
+    unused = {f"audit-{number}": {} for number in range(45)}
+    with contextlib.closing(ProtocolAdmin(Target(cluster.bootstrap, tmp_path, {}))) as protocol:
+        assert committed_offsets(None, protocol, [*unused, "billing"]) == unused | COMMITTED
+
+
+def test_open_consoles_follow_a_group_to_its_new_coordinator(cluster, tmp_path):
+    consoles = [Queries(Target(cluster.bootstrap, tmp_path, {})) for _ in range(3)]
+    groups = [console.group("billing").group for console in consoles]
+    cluster.crash(groups[0].coordinator)
+    await_full(cluster)
+
+    # Each console meets the move with a different request.
+    assert consoles[0].group_reader().offsets(groups[0]) == COMMITTED["billing"]
+    assert consoles[1].groups().progress["billing"]["orders"].lag == 2
+    details = consoles[2].group("billing")
+    assert details.group.coordinator != groups[0].coordinator
+    assert [(row.committed, row.lag) for row in details.partitions] == [(1, 2)]
+
+    _, admin = consoles[2].connect()
+    consoles[2].group("billing")
+    assert consoles[2].connect()[1] is admin, "the console keeps its new client"
