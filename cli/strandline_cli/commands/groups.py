@@ -194,12 +194,12 @@ def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed
 def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
     """Delete groups and their offsets. Their consumers must be stopped."""
     check_name("topic", topic)
-    admin, cluster = connect(target)
+    _, cluster = connect(target)
     selected_groups = [cluster.find(name) for name in names]
     _check_deletable(cluster, selected_groups, topic)
     _warn_about_deletion(selected_groups)
     if topic is None:
-        _delete_groups(admin, names)
+        _delete_groups(cluster.admin, names)
         return
     for group in selected_groups:
         cluster.delete_offsets(group, topic)

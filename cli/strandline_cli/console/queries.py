@@ -109,11 +109,14 @@ class Queries:
         return AllGroups(target, admin, self._protocol, self._replace_admin)
 
     def _replace_admin(self, outdated: AdminClient) -> AdminClient:
-        """Replace the shared clients, unless another thread has already done so, and return the new admin client."""
+        """Return a new shared admin client. If it cannot connect, the old one stays, because it serves other pages."""
+        target, current = self.connect()
+        if current is not outdated:
+            return current  # Another thread has already replaced it.
+        admin = target.admin()
         with self._lock:
-            if self._admin is outdated:
-                self._admin = None
-        _, admin = self.connect()
+            self._admin = admin
+            self._target.clients[:] = [admin]  # Without this reference, the old client closes.
         return admin
 
     def _metadata(self) -> ClusterMetadata:

@@ -1,7 +1,9 @@
 """The console and the commands read a group's offsets from real brokers, also after a failover."""
 
 import contextlib
+import socket
 
+import click
 import pytest
 from benchmarks.cluster_view import await_full
 from benchmarks.clusters import StrandlineCluster
@@ -62,3 +64,24 @@ def test_open_consoles_follow_a_group_to_its_new_coordinator(cluster, tmp_path):
     _, admin = consoles[2].connect()
     consoles[2].group("billing")
     assert consoles[2].connect()[1] is admin, "the console keeps its new client"
+
+
+def test_a_console_that_cannot_connect_again_keeps_its_other_pages(cluster, tmp_path, monkeypatch):
+    def fail(_):
+        raise click.ClickException("no connection")
+
+    console = Queries(Target(cluster.bootstrap, tmp_path, {}))
+    cluster.crash(console.group("billing").group.coordinator)
+    await_full(cluster)
+    with monkeypatch.context() as patch:
+        patch.setattr(Target, "admin", fail)
+        assert [listing.name for listing in console.groups().listings] == ["billing"]
+        assert console.record_counts(["orders"]) == {"orders": 3}
+    assert console.groups().progress["billing"]["orders"].lag == 2
+
+
+def test_offsets_are_read_although_the_first_bootstrap_address_is_stalled(cluster, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as stalled:
+        addresses = f"127.0.0.1:{stalled.getsockname()[1]},{cluster.bootstrap}"
+        with contextlib.closing(ProtocolAdmin(Target(addresses, tmp_path, {}, clients=[None]))) as protocol:
+            assert committed_offsets(None, protocol, ["billing"]) == COMMITTED

@@ -132,7 +132,7 @@ def test_only_the_offsets_of_a_moving_group_are_requested_again(broker):
 
 @pytest.mark.parametrize("code", [ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.COORDINATOR_NOT_AVAILABLE])
 def test_a_group_without_a_coordinator_does_not_hide_the_offsets_of_others(broker, monkeypatch, code):
-    monkeypatch.setattr(protocol_admin, "TIMEOUT_S", 0)
+    monkeypatch.setattr(protocol_admin.ProtocolAdmin, "retrying", lambda _, attempt, *__: attempt())
     (node,) = broker.scripts[ApiKey.FIND_COORDINATOR]
     broker.scripts[ApiKey.FIND_COORDINATOR] = [{"error_code": code}, node, {"error_code": code}]
     broker.scripts[ApiKey.OFFSET_FETCH] = [{"groups": [fetched("stable")]}]

@@ -59,6 +59,11 @@ class AllGroups:
         self._protocol = protocol
         self._replace_admin = replace_admin
 
+    @property
+    def admin(self) -> AdminClient:
+        """The current admin client."""
+        return self._admin
+
     def _reconnect(self) -> AdminClient:
         self._admin = self._replace_admin(self._admin) if self._replace_admin else self._target.admin()
         return self._admin

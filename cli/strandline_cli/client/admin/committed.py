@@ -29,28 +29,43 @@ _NO_OFFSET: Final = -1
 """The protocol's offset for a partition in which the group has not committed."""
 _GROUPS_PER_REQUEST: Final = 20
 """Limits the size of a response, because each group may have offsets in thousands of partitions."""
+_REQUEST_TIMEOUT_S: Final = 5.0
+"""Short, so that a stalled broker leaves time for a retry at another broker."""
 
 
 def committed_offsets(
-    admin: AdminClient, protocol: ProtocolAdmin, names: Collection[str], *, skip_failed: bool = False
+    admin: AdminClient,
+    protocol: ProtocolAdmin,
+    names: Collection[str],
+    *,
+    skip_failed: bool = False,
+    timeout_s: float = TIMEOUT_S,
 ) -> dict[str, Offsets]:
-    """Return each group's offsets. A failure raises ClickException, or with `skip_failed` omits the group."""
+    """Return each group's offsets. A failure raises ClickException, or with `skip_failed` omits the group.
+
+    Temporary failures are retried for `timeout_s`.
+    """
     if not names:
         return {}
-    if not _can_fetch(protocol):
-        return _read_with_librdkafka(admin, names, skip_failed=skip_failed)
-    fetch = _Fetch(protocol, names, skip_failed=skip_failed)
+    request_timeout_s = min(_REQUEST_TIMEOUT_S, timeout_s / 2)
+    if not _can_fetch(protocol, request_timeout_s):
+        return _read_with_librdkafka(admin, names, timeout_s, skip_failed=skip_failed)
+    fetch = _Fetch(protocol, names, request_timeout_s, skip_failed=skip_failed)
     try:
-        protocol.retrying(fetch.attempt)
+        protocol.retrying(fetch.attempt, timeout_s)
     except click.ClickException:
         if not skip_failed:
             raise
     return {name: fetch.offsets[name] for name in names if name in fetch.offsets}
 
 
-def _can_fetch(protocol: ProtocolAdmin) -> bool:
+def _can_fetch(protocol: ProtocolAdmin, request_timeout_s: float) -> bool:
+    """Return whether `protocol` can send OffsetFetch. The time allows for a second broker if the first is stalled."""
     try:
-        return protocol.supports(ApiKey.OFFSET_FETCH)
+        return protocol.retrying(
+            lambda: protocol.supports_once(ApiKey.OFFSET_FETCH, timeout_s=request_timeout_s),
+            2 * request_timeout_s,
+        )
     except click.ClickException:
         return False  # librdkafka may still connect, and reports the failure otherwise.
 
@@ -58,16 +73,21 @@ def _can_fetch(protocol: ProtocolAdmin) -> bool:
 class _Fetch:
     """Collects the offsets of groups over several attempts. The failure of one group does not affect the others."""
 
-    def __init__(self, protocol: ProtocolAdmin, names: Collection[str], *, skip_failed: bool) -> None:
+    def __init__(
+        self, protocol: ProtocolAdmin, names: Collection[str], request_timeout_s: float, *, skip_failed: bool
+    ) -> None:
         self.offsets: dict[str, Offsets] = {}
         self._protocol = protocol
+        self._request_timeout_s = request_timeout_s
         self._skip_failed = skip_failed
         self._pending = set(names)
         """The groups that have neither been read nor been skipped."""
 
     def attempt(self) -> None:
         """Request the offsets of the pending groups. Raises ClickException if any group is still pending afterwards."""
-        by_coordinator, lookup_errors = self._protocol.find_coordinators(self._pending, KeyType.GROUP)
+        by_coordinator, lookup_errors = self._protocol.find_coordinators(
+            self._pending, KeyType.GROUP, self._request_timeout_s
+        )
         errors: dict[str, click.ClickException] = dict(lookup_errors)
         for coordinator, names in by_coordinator.items():
             errors |= self._read_from(coordinator, names)
@@ -85,7 +105,9 @@ class _Fetch:
             # None instead of a list of topics requests all topics of the group.
             body = {"groups": [{"group_id": name, "topics": None} for name in batch]}
             try:
-                response = self._protocol.send_once(ApiKey.OFFSET_FETCH, body, coordinator)
+                response = self._protocol.send_once(
+                    ApiKey.OFFSET_FETCH, body, coordinator, self._request_timeout_s
+                )
             except click.ClickException as error:
                 return errors | dict.fromkeys(names[start:], error)
             for group in response.groups:
@@ -111,14 +133,14 @@ def _offsets_of(group: Any) -> Offsets:
 
 
 def _read_with_librdkafka(
-    admin: AdminClient, names: Collection[str], *, skip_failed: bool
+    admin: AdminClient, names: Collection[str], timeout_s: float, *, skip_failed: bool
 ) -> dict[str, Offsets]:
     from confluent_kafka import OFFSET_INVALID
     from confluent_kafka import ConsumerGroupTopicPartitions as Request
 
     # librdkafka accepts only one group per request.
     futures = {
-        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=TIMEOUT_S)[name]
+        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=timeout_s)[name]
         for name in names
     }
     offsets_by_group = {}

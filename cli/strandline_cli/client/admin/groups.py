@@ -17,6 +17,7 @@ Most requests go through librdkafka's admin client. Those that librdkafka lacks 
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -182,7 +183,9 @@ def describe_groups(
     futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S)
     moved = [name for name, future in futures.items() if is_error(future, KafkaError.NOT_COORDINATOR)]
     if moved:
-        futures |= reconnect().describe_consumer_groups(moved, request_timeout=TIMEOUT_S)
+        # If no new client can connect, only the moved groups fail, with their first error.
+        with contextlib.suppress(click.ClickException):
+            futures |= reconnect().describe_consumer_groups(moved, request_timeout=TIMEOUT_S)
     return {
         name: _group_from_description(result)
         for name, result in results_of(futures, skip_failed=skip_failed).items()

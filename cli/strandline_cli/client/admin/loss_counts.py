@@ -191,7 +191,9 @@ def _read_group_offsets(target: Target, topic_names: Collection[str]) -> Iterato
     listed = result_of(admin.list_consumer_groups(request_timeout=_REQUEST_TIMEOUT_S))
     names = sorted({listing.group_id for listing in listed.valid if listing.group_id})
     with contextlib.closing(ProtocolAdmin(target)) as protocol:
-        committed = committed_offsets(admin, protocol, names[:_MAX_GROUPS], skip_failed=True)
+        committed = committed_offsets(
+            admin, protocol, names[:_MAX_GROUPS], skip_failed=True, timeout_s=_REQUEST_TIMEOUT_S
+        )
     by_group = {}
     for group, offsets in committed.items():
         selected = {

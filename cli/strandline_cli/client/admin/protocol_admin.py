@@ -136,13 +136,13 @@ class ProtocolAdmin:
         """Close the connections, if there are any."""
         self._cleanup.close()
 
-    def retrying(self, attempt: Callable[[], T]) -> T:
+    def retrying(self, attempt: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
         """Call `attempt` until it succeeds, and return its result.
 
-        A missing response and the errors in `RETRIABLE` are retried for up to `TIMEOUT_S`, and then raised. Any other
+        A missing response and the errors in `RETRIABLE` are retried for up to `timeout_s`, and then raised. Any other
         error is raised at once. After a failure, requests that any broker can serve go to another broker.
         """
-        deadline = time.monotonic() + TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while True:
             try:
                 return attempt()
@@ -203,8 +203,12 @@ class ProtocolAdmin:
 
     def supports(self, api: ApiKey, version: int | None = None) -> bool:
         """Return whether the cluster supports a version of an API, by default the oldest that this client sends."""
+        return self.retrying(lambda: self.supports_once(api, version))
+
+    def supports_once(self, api: ApiKey, version: int | None = None, timeout_s: float = TIMEOUT_S) -> bool:
+        """Like `supports`, without retries."""
         wanted = _VERSIONS[api].start if version is None else version
-        return self.retrying(lambda: self._run(lambda router: router.supports(api, wanted)))
+        return self._run(lambda router: router.supports(api, wanted), timeout_s)
 
     def broker_ids(self) -> list[int]:
         """Return the ids of the running brokers."""
@@ -222,10 +226,10 @@ class ProtocolAdmin:
         return grouped
 
     def find_coordinators(
-        self, keys: Collection[str], key_type: KeyType
+        self, keys: Collection[str], key_type: KeyType, timeout_s: float = TIMEOUT_S
     ) -> tuple[dict[int, list[str]], dict[str, BrokerError]]:
         """Like `by_coordinator`, but also return the error of each key without a coordinator, instead of raising it."""
-        is_batched = self.supports(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION)
+        is_batched = self.supports_once(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION, timeout_s)
         batch_size = _KEYS_PER_REQUEST if is_batched else 1
         names = sorted(set(keys))
         rows: dict[str, Any] = {}
@@ -235,7 +239,7 @@ class ProtocolAdmin:
             # versions take one `key`, and the response itself describes its coordinator. Newer versions take
             # `coordinator_keys`, and the response has a row for each key.
             body = {"key_type": key_type, "key": batch[0], "coordinator_keys": batch}
-            response = self.send_once(ApiKey.FIND_COORDINATOR, body)
+            response = self.send_once(ApiKey.FIND_COORDINATOR, body, timeout_s=timeout_s)
             for row in getattr(response, "coordinators", [response]):
                 rows[getattr(row, "key", batch[0])] = row
         grouped: dict[int, list[str]] = {}
