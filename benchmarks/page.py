@@ -117,7 +117,7 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
     sections = [_INTRODUCTION.replace("{kafka_versions}", _kafka_versions(results))]
     chapter = None
     for experiment in EXPERIMENTS:
-        if not (columns := results.get(experiment.name)):
+        if not (columns := _in_declared_order(experiment, results.get(experiment.name, {}))):
             continue
         parts = []
         if experiment.chapter and experiment.chapter != chapter:
@@ -136,6 +136,12 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
         lambda _: _excerpt(results, _SIZING) + "\n", sizing_guide
     )
     return generated
+
+
+def _in_declared_order(experiment: Experiment, columns: Mapping[str, Column]) -> dict[str, Column]:
+    """Order the columns as the suites list their systems. They are recorded in the order in which they finish."""
+    declared = [system.label for systems in experiment.suites.values() for system in systems]
+    return {label: columns[label] for label in [*declared, *columns] if label in columns}
 
 
 def table(experiment: Experiment, columns: Mapping[str, Column]) -> str:

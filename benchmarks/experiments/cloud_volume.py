@@ -100,7 +100,7 @@ EXPERIMENT = Experiment(
         "faster than a network volume, so expect higher latency in a cloud. With `Replicated`, the kernel writes the "
         "records back later, mostly after the measurement, so that column does not test the limit. Without the limit, "
         "this load needs only slightly more writes. Each column is one run, and p99 varies by a factor of two, so the "
-        "table does not show how much latency the limit adds."
+        "table shows only roughly how much latency the limit adds."
     ),
     rows=tuple(row for per_s in _RATES_PER_S for row in _rows(per_s)),
     measure=measure,

@@ -159,8 +159,8 @@ EXPERIMENT = Experiment(
         "Each Strandline column is the mean of two new brokers with two rounds each and no warm-up. The second "
         "pass takes the columns in reverse order."
         "\n\n"
-        "The test machine is a virtual machine that returns free memory to its host, so writing to idle memory costs "
-        "several times more. The two `writev` controls show this effect, which is larger than the difference between the "
+        "The test machine is a virtual machine that returns free memory to its host, so writing to idle memory can cost "
+        "several times more. The two `writev` controls show this effect, which can exceed the difference between the "
         "systems. Before each produce load, the benchmark therefore fills and frees as much page cache as the load needs."
     ),
     rows=(
