@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -181,7 +182,8 @@ def test_the_command_skips_only_the_record_after_a_marker_also_when_it_runs_twic
     program, *words = shlex.split(panel.locator("pre").inner_text())
     assert (program, words[-6:]) == ("strandline", ["--partition", "1", "--to", "3", "--server", bootstrap])
     for _ in range(2):
-        strandline(*words)
+        # The command needs its own event loop, and Playwright already runs one in this thread.
+        subprocess.run([sys.executable, "-m", "strandline_cli", *words], check=True, timeout=120)
     processed += process_ledger(bootstrap, group)
     expected = {f"{name}-{number}" for name in ("first", "second", "third", "last") for number in range(3)}
     assert sorted(processed) == sorted(expected - {"second-1"})
