@@ -14,6 +14,8 @@ from typing import Any, Final
 
 import fastavro
 
+from strandline_cli.schemas.model import SchemaError
+
 DEFAULT: Final = "uncheckedDefault"
 """The attribute of a parsed field that has its default. A default is checked only when a record needs it."""
 COLUMN_TYPE: Final = "columnType"
@@ -21,6 +23,7 @@ COLUMN_TYPE: Final = "columnType"
 _SYMBOLS: Final = "uncheckedSymbols"
 """The attribute that holds an enum's symbols while fastavro parses the schema."""
 _PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
+_NAMED_KINDS: Final = ("record", "error", "enum", "fixed")
 _TIMESTAMPS: Final = [
     f"{zone}timestamp-{unit}" for zone in ("", "local-") for unit in ("millis", "micros", "nanos")
 ]
@@ -73,12 +76,16 @@ class Parser:
             return {"type": kind, "items": self._reduce(schema["items"], namespace)}
         if kind == "map":
             return {"type": kind, "values": self._reduce(schema["values"], namespace)}
-        if kind in ("record", "error", "enum", "fixed") and "name" in schema:
+        if kind in _NAMED_KINDS and "name" in schema:
             return self._reduce_definition(schema, namespace)
         # Any other type refers to a named type. As in Java, a short name means the type in the enclosing namespace if
         # there is one, and otherwise a type without a namespace.
-        name = _full_name(kind, namespace)
-        return name if name in self._declared else _full_name(kind, "")
+        for name in (_full_name(kind, namespace), _full_name(kind, "")):
+            if name in self._declared:
+                return name
+        if kind in _NAMED_KINDS:
+            raise SchemaError(f"a definition of the type {kind!r} has no name")
+        raise SchemaError(f"the type {kind!r} is not defined before its use or in a referenced schema")
 
     def _reduce_definition(self, schema: dict[str, Any], namespace: str) -> dict[str, Any]:
         """Reduce the definition of a record, enum or fixed type, and remember that its name is declared."""

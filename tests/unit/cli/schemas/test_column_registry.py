@@ -110,6 +110,14 @@ def test_different_records_of_a_subject_stay_apart_and_a_parquet_file_keeps_an_e
     assert pq.ParquetFile(file).read(use_threads=False)["value"].to_pylist() == found
 
 
+def test_a_decimal_without_a_precision_and_an_empty_fixed_become_columns(registry):
+    schema = record(
+        a={"type": "bytes", "logicalType": "decimal", "scale": 1}, b={"type": "fixed", "name": "F", "size": 0}
+    )
+    records = [framed(registry.register(SUBJECT, schema), b"\2\1")]
+    assert rows(open_decoder(registry=registry), records) == [Row({"a": "0.1", "b": b""})]
+
+
 def test_a_recursive_avro_type_is_json_text_below_the_root(registry):
     schema = record(code=["int", "string", record("Code", n="int")], at=MILLIS, next=["null", "Order"])
     value = {"code": {"n": 1}, "at": 0, "next": {"code": "x", "at": 1, "next": None}}

@@ -12,6 +12,8 @@ from strandline_cli.schemas.model import AVRO, JSON, PROTOBUF, Schema, SchemaErr
 from strandline_cli.schemas.protobuf import Protobuf
 
 DECIMAL = {"type": "bytes", "logicalType": "decimal", "precision": 4}
+NO_PRECISION = {"type": "bytes", "logicalType": "decimal", "scale": 1}
+UUID = {"type": "string", "logicalType": "uuid"}
 STATE = {"type": "enum", "name": "State", "symbols": ["geöffnet", "on-hold"], "default": "gone"}
 
 
@@ -25,7 +27,16 @@ def record(name, **types):
     [
         (DECIMAL, "600", b"\x02\x58"),
         ({"type": "bytes", "connect.version": 1}, '"Alg="', b"\x02\x58"),
-        ({"type": "bytes", "logicalType": "decimal", "scale": 1}, "60.0", b"\x02\x58"),
+        (NO_PRECISION, "60.0", b"\x02\x58"),
+        (["null", NO_PRECISION | {"precision": 0}], "0.1", b"\2\2\1"),
+        ({"type": "array", "items": NO_PRECISION}, "[0.1]", b"\2\2\1\0"),
+        ({"type": "map", "values": NO_PRECISION}, '{"a":0.1}', b"\2\2a\2\1\0"),
+        (
+            record("R", a=NO_PRECISION | {"type": "fixed", "name": "F", "size": 2}, b="F"),
+            '{"a":0.1,"b":0.2}',
+            b"\0\1\0\2",
+        ),
+        (record("R", a={"type": "fixed", "name": "F", "size": 0}, b="int"), '{"a":"","b":1}', b"\2"),
         ([DECIMAL | {"scale": -2}], '"AQ=="', b"\0\2\1"),
         ([DECIMAL | {"scale": 127}], '"AQ=="', b"\0\2\1"),
         ([DECIMAL | {"precision": "4"}], '"AQ=="', b"\0\2\1"),
@@ -43,6 +54,39 @@ def test_avro_ignores_what_the_encoding_does_not_need(schema, text, stored):
     avro = Avro(Schema(1, AVRO, json.dumps(schema)))
     assert avro.decode(stored)[0].decode() == text
     assert avro.encode(text.encode(), "") == stored
+
+
+def test_a_referenced_avro_schema_keeps_its_symbols_and_logical_types():
+    price = json.dumps(record("Price", amount=NO_PRECISION, state=STATE))
+    avro = Avro(Schema(1, AVRO, json.dumps(record("R", a="Price")), references=(("Price", price),)))
+    text, stored = b'{"a":{"amount":0.1,"state":"on-hold"}}', b"\2\1\2"
+    assert avro.decode(stored)[0] == text
+    assert avro.encode(text, "") == stored
+
+
+@pytest.mark.parametrize(("kind", "stored"), [(UUID, b"\0"), ([UUID, "null"], b"\0\0")])
+def test_the_default_of_an_avro_uuid_need_not_be_a_uuid(kind, stored):
+    item = record("Item") | {"fields": [{"name": "id", "type": kind, "default": ""}]}
+    avro = Avro(Schema(1, AVRO, json.dumps(record("R", a=item, b="Item"))))
+    assert avro.encode(b'{"a":{},"b":{}}', "") == stored * 2
+    with pytest.raises(SchemaError, match="expected uuid"):
+        avro.encode(b'{"a":{"id":""},"b":{}}', "")
+
+
+def test_a_recursive_avro_value_may_have_200_levels():
+    avro = Avro(Schema(1, AVRO, json.dumps(record("Node", a=["null", "Node"]))))
+    text, stored = b'{"a":' * 200 + b"null" + b"}" * 200, b"\2" * 199 + b"\0"
+    assert avro.decode(stored)[0] == text
+    assert avro.encode(text, "") == stored
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [("Price", "the type 'Price' is not defined"), ({"type": "enum", "symbols": []}, "'enum' has no name")],
+)
+def test_an_unknown_avro_type_is_reported_with_its_cause(kind, reason):
+    with pytest.raises(SchemaError, match=reason):
+        Avro(Schema(1, AVRO, json.dumps(record("shop.Order", a=kind))))
 
 
 @pytest.mark.parametrize(
