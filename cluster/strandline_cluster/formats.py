@@ -17,8 +17,10 @@ FORMAT_7: Final = 7
 """Dead letters, counts of lost records, stamps that expose older copies, and the recovery from an older store."""
 FORMAT_8: Final = 8
 """The retention grace period, declared group configs, counts of skipped records, and the write-back of lost slices."""
+FORMAT_9: Final = 9
+"""The journal on the brokers' volumes."""
 
-FORMAT_VERSION: Final = FORMAT_8
+FORMAT_VERSION: Final = FORMAT_9
 """The version that this broker announces."""
 
 
