@@ -52,6 +52,8 @@ class Converter:
         self._last_field_id = metadata.last_column_id
         self.columns: Schema = metadata.schema()
         """The table's schema, extended for all converted rows."""
+        self.warnings: list[str] = []
+        """What the user should know about the changes in `columns`."""
 
     def convert(self, raw_rows: pa.RecordBatch) -> pa.RecordBatch:
         """Return one table row for each raw row, and extend `columns` for them. After ProblemError, it is unchanged."""

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -123,6 +123,10 @@ class Values:
     registry_secret: str | None = None
     """The name of the Secret with the registry's credentials. Only the operator reads it."""
     on_incompatible: OnIncompatible = OnIncompatible.STALL
+    ignore_unknown_fields: bool = False
+    """Whether fields that neither `columns` nor the record's schema declares are dropped without an error."""
+    spark_types: bool = False
+    """Whether new columns get only types that Spark reads."""
 
 
 @dataclass(frozen=True)
@@ -220,10 +224,27 @@ def _optional_choice(path: str, fields: Mapping[str, Any], name: str, choices: t
     return value
 
 
+def _optional_flag(path: str, fields: Mapping[str, Any], name: str) -> bool:
+    value = fields.get(name)
+    if not isinstance(value, bool | None):
+        raise TableSpecError(f"{path}.{name}: expected true or false, without quotes")
+    return bool(value)
+
+
 def _parse_values(value: object) -> Values:
-    """Parse `spec.values`. The values are decoded either by a fixed `format` or through a `schemaRegistry`."""
+    """Parse `spec.values`."""
     path = "spec.values"
-    fields = _mapping(path, value, ("format", "columns", "schemaRegistry", "onIncompatible"))
+    known = ("format", "columns", "schemaRegistry", "onIncompatible", "ignoreUnknownFields", "sparkTypes")
+    fields = _mapping(path, value, known)
+    return replace(
+        _parse_decoding(path, fields),
+        ignore_unknown_fields=_optional_flag(path, fields, "ignoreUnknownFields"),
+        spark_types=_optional_flag(path, fields, "sparkTypes"),
+    )
+
+
+def _parse_decoding(path: str, fields: Mapping[str, Any]) -> Values:
+    """Parse how the values are decoded, which is either by a fixed `format` or through a `schemaRegistry`."""
     format_name = _optional_choice(path, fields, "format", VALUE_FORMATS)
     columns = _parse_columns(fields.get("columns"))
     on_incompatible = OnIncompatible(
