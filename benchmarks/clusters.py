@@ -129,9 +129,10 @@ class StrandlineCluster(Cluster):
         config: Mapping[str, str] | None = None,
         options: Sequence[str] = (),
         size: int = BROKERS,
+        build: Path | None = None,
     ) -> None:
         self.label, self.size = label, size
-        self._dev = Strandline(directory, flush, config, brokers=size, options=options)
+        self._dev = Strandline(directory, flush, config, brokers=size, options=options, build=build)
 
     def port(self, broker: int) -> int:
         """Kafka port of a broker."""

@@ -83,6 +83,8 @@ class Workspace:
     directory: Path
     quick: bool = False
     """Whether loads are cut to a tenth, to check that everything runs."""
+    build: Path | None = None
+    """The virtual environment whose Strandline `new_cluster` runs. None selects that of this interpreter."""
 
     def scaled(self, amount: int) -> int:
         """Return the size of a load for this run."""
@@ -123,7 +125,9 @@ class Workspace:
             synced = {"log.flush.interval.messages": "1"} if system.syncs else {}
             return KafkaCluster(self.directory, system.label, {**synced, **(config or {})}, size, tls)
         options = [*options, *(tls.strandline_options() if tls else [])]
-        return StrandlineCluster(self.directory, system.label, system.flush, config, options, size)
+        return StrandlineCluster(
+            self.directory, system.label, system.flush, config, options, size, self.build
+        )
 
     @contextmanager
     def cluster(

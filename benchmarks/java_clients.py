@@ -43,10 +43,14 @@ class Services:
 
     def send(self, records: int, per_s: int, cluster_index: int = 0) -> Values:
         """Send records, wait until every group has them, and return the end-to-end latency. Raises LoadError."""
+        latencies_ms = self.deliver(records, per_s, cluster_index)
+        return {f"p{percent}_ms": percentile(latencies_ms, percent) for percent in (50, 99)}
+
+    def deliver(self, records: int, per_s: int, cluster_index: int = 0) -> list[float]:
+        """Like `send`, but return the latency of each delivery in milliseconds, in the order of arrival."""
         if self._process.poll() is None:
             print(cluster_index, records, per_s, file=self._process.stdin, flush=True)
-        latencies_ms = [int(word) / 1000 for word in self._read_line().split()]
-        return {f"p{percent}_ms": percentile(latencies_ms, percent) for percent in (50, 99)}
+        return [int(word) / 1000 for word in self._read_line().split()]
 
     def _read_line(self) -> str:
         assert self._process.stdout is not None

@@ -9,11 +9,12 @@ from typing import NamedTuple
 
 from benchmarks import charts
 from benchmarks.experiment import FSYNC, REPLICATED, Chart, Experiment
-from benchmarks.experiments import EXPERIMENTS, cloud_volume
+from benchmarks.experiments import EXPERIMENTS
 from benchmarks.results import Column, Results
 
 _TABLE_BLOCK = re.compile(r"(?<=<!-- generated: benchmarks -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _LINE_WIDTH = 140
+_SYNC_MODES = (FSYNC.label, REPLICATED.label)
 _INTRODUCTION = """\
 # Benchmarks
 
@@ -53,11 +54,12 @@ For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `
 | `make e2e-lab`, then `python -m e2e.outputs --measured` | Kubernetes |
 | `python -m benchmarks.side_by_side` | both forms and Kafka at the same time; needs the same as `make bench-kafka` |
 | `python -m benchmarks.run --suite disturbances` | the disturbances; needs Java, root, FUSE, loop devices and Linux 6.2 |
-| `python -m benchmarks.run --suite volume` | a volume with limited IOPS; needs Java, root and loop devices |
+| `make bench-cloud` | cloud volumes; needs Java, root, FUSE and loop devices |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.export` | `strandline.read` and a confluent-kafka loop, and the memory of exports |
 | `python -m benchmarks.table` | an Iceberg table's writer against `strandline export`, and the cost of its commits |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
+| `python -m benchmarks.cloud --load wider --seconds 600` | chosen loads on cloud volumes, also of another `--build` |
 | `python -m benchmarks.scanner` | CPU per record of the scanner, compiled and uncompiled |
 | `python -m benchmarks.clean --commit COMMIT` | CPU of compaction, also on an earlier commit |
 | `python -m benchmarks.verification` | CPU per GB of verifying uploads |
@@ -74,8 +76,6 @@ class _Figure(NamedTuple):
     key: str
     title: str
     """May name other values of the experiment in braces."""
-    labels: tuple[str, str] = (FSYNC.label, REPLICATED.label)
-    """The columns with `Fsync` and with `Replicated`."""
 
 
 _HEADLINES = (
@@ -102,12 +102,9 @@ _SIZING = (
     _Figure("three-brokers", "small_leader_s_per_gb", "CPU of a leader, 16 KB batches"),
     _Figure("three-brokers", "small_follower_s_per_gb", "CPU of a follower, 16 KB batches"),
     _Figure("one-broker", "fetch_cpu_s_per_gb", "CPU for each consumer group, large fetches"),
-    _Figure(
-        "cloud-volume",
-        "at_2000_p99_ms",
-        "p99 latency, 2,000 records/s, 1,000 partitions, 3,000 IOPS",
-        (cloud_volume.FSYNC_LIMITED.label, cloud_volume.REPLICATED_LIMITED.label),
-    ),
+    _Figure("cloud", "wider_p50_ms", "p50 latency on cloud volumes, 2,000 records/s, 1,000 partitions"),
+    _Figure("cloud", "wider_p99_ms", "p99 latency of the same"),
+    _Figure("cloud", "wider_iops", "requests to each volume for the same"),
 )
 
 
@@ -215,7 +212,7 @@ def _excerpt(results: Results, figures: Iterable[_Figure]) -> str:
     rows = []
     for figure in figures:
         columns = results.get(figure.experiment, {})
-        values_by_mode = [columns[label].values if label in columns else {} for label in figure.labels]
+        values_by_mode = [columns[label].values if label in columns else {} for label in _SYNC_MODES]
         measured = [values for values in values_by_mode if figure.key in values]
         if not measured:
             continue

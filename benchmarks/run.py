@@ -25,7 +25,7 @@ from benchmarks.experiment import Experiment, IncompleteError, System, Values, W
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
 
-_SUITES = ("main", "kafka", "disturbances", "volume", "partitions")
+_SUITES = ("main", "kafka", "disturbances", "cloud", "partitions")
 _NEEDED_BYTES = 30_000_000_000
 
 Plan = list[tuple[Experiment, System]]

@@ -221,11 +221,13 @@ class Strandline(Broker):
         *,
         brokers: int = 1,
         options: Sequence[str] = (),
+        build: Path | None = None,
     ) -> None:
-        """`options` are additional arguments for `strandline dev`."""
+        """`options` are additional arguments for `strandline dev`. `build` is another virtual environment to run."""
         super().__init__(directory)
         self.label = f"Strandline {flush}"
         self.brokers = brokers
+        self._executable = str(build / "bin" / "strandline") if build else strandline_executable()
         self._flush = flush
         self._options = list(options)
         # Kafka has no bucket in these benchmarks, so tiering is off by default and both systems do the same work.
@@ -239,7 +241,7 @@ class Strandline(Broker):
 
     def _command(self) -> list[str]:
         # fmt: off
-        command = [strandline_executable(), "dev", "--brokers", str(self.brokers), "--host", HOST, "--port", str(self.port),
+        command = [self._executable, "dev", "--brokers", str(self.brokers), "--host", HOST, "--port", str(self.port),
                    "--data-dir", str(self._data), "--flush", self._flush, "--plain", *self._options]
         # fmt: on
         for key, value in self._config.items():

@@ -1,7 +1,7 @@
 """A file system with the throughput and the latency of a cloud volume. It needs root, FUSE and loop devices.
 
-The loop device's image is one file in memory, which a FUSE server delays. The cgroup of `benchmarks.limited_volume` would
-not do, because it adds no latency, and in version 1 does not limit writeback. The layouts follow <linux/fuse.h>.
+The loop device's image is one file in memory, which a FUSE server delays. A cgroup's limit would not do, because it adds
+no latency, and in version 1 does not limit writeback. The layouts follow <linux/fuse.h>.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.disturbance.children import Child, Shared
-from benchmarks.limited_volume import SIZE_BYTES, ext4, loop_device
 from benchmarks.systems import run_to_end
 
 BYTES_PER_S, IOPS, LATENCY_S = 125e6, 3000, 0.001
@@ -34,13 +33,12 @@ _INIT_FLAGS = 1 | 1 << 5 | 1 << 15 | 1 << 22  # ASYNC_READ, BIG_WRITES, ASYNC_DI
 _FIXED_REPLIES = {
     # Version 7.31, with 256 requests in the background and 1 MiB (256 pages) per request.
     _INIT: struct.pack("<4I2H2I2H32x", 7, 31, 0, _INIT_FLAGS, 256, 256, 1 << 20, 1, 256, 0),
-    # validity in seconds, inode, size, blocks, mode, links
-    _GETATTR: struct.pack("<Q8x3Q36x2I20x", 3600, 1, SIZE_BYTES, SIZE_BYTES // 512, 0o100600, 1),
     _OPEN: bytes(16),
     _STATFS: bytes(80),
     **dict.fromkeys((_RELEASE, _FSYNC, _FLUSH), b""),
 }
 _REQUEST = struct.Struct("<4xIQ32xQI20x")  # opcode, request id, and the offset and size of a read or write
+_ATTRIBUTES = struct.Struct("<Q8x3Q36x2I20x")  # validity in seconds, inode, size, blocks, mode, links
 _REPLY_HEADER = struct.Struct("<IiQ")  # length, negated errno, request id
 
 
@@ -50,15 +48,23 @@ class _DelayedReply(NamedTuple):
     body: bytes
 
 
+class Device(Shared):
+    """The simulated device, which is slow while `is_started` is set. It counts merged requests, as a cloud does."""
+
+    _fields_ = (("reads", ctypes.c_uint64), ("writes", ctypes.c_uint64))
+
+
 @contextmanager
-def mount(image: Path, directory: Path, max_dirty_bytes: int | None = None) -> Iterator[Shared]:
-    """Mount a new ext4 file system, which is slow while `is_started` is set. `max_dirty_bytes` needs Linux 6.2."""
+def mount(
+    image: Path, directory: Path, max_dirty_bytes: int | None = None, *, size_bytes: int = 32 << 30
+) -> Iterator[Device]:
+    """Mount a new ext4 file system for the duration of the block. `max_dirty_bytes` needs Linux 6.2."""
     directory.mkdir(parents=True)
     image.touch()
     with ExitStack() as stack:
-        disk = stack.enter_context(Child(partial(_serve, image), Shared).running())
+        disk = stack.enter_context(Child(partial(_serve, image, size_bytes), Device).running())
         stack.callback(run_to_end, ["umount", "--lazy", str(image)])
-        device = stack.enter_context(loop_device(image, "--direct-io=on"))
+        device = stack.enter_context(_loop_device(image))
         # A loop device keeps its settings after it is detached, so they are restored.
         sysfs = Path("/sys/block", device.name)
         for name, value in _QUEUE_SETTINGS.items():
@@ -69,9 +75,22 @@ def mount(image: Path, directory: Path, max_dirty_bytes: int | None = None) -> I
             _restore_later(stack, sysfs / "bdi/max_ratio")  # The kernel stores `max_bytes` as this ratio.
             (sysfs / "bdi/strict_limit").write_text("1")
             (sysfs / "bdi/max_bytes").write_text(str(max_dirty_bytes))
-        stack.enter_context(ext4(device, directory, "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1"))
+        run_to_end(["mkfs.ext4", "-q", "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", str(device)])
+        # A completed write is durable, as on a cloud volume, so the file system needs no barriers.
+        run_to_end(["mount", "-o", "nobarrier,noinit_itable", str(device), str(directory)])
+        stack.callback(run_to_end, ["umount", "--lazy", str(directory)])
         (directory / "lost+found").rmdir()  # Kafka rejects unknown directories.
         yield disk
+
+
+@contextmanager
+def _loop_device(image: Path) -> Iterator[Path]:
+    device = run_to_end(["losetup", "--find", "--show", "--direct-io=on", str(image)]).decode().strip()
+    try:
+        yield Path(device)
+    finally:
+        # A device that is still in use is detached when it is closed.
+        run_to_end(["losetup", "--detach", device])
 
 
 def _restore_later(stack: ExitStack, setting: Path) -> None:
@@ -80,28 +99,28 @@ def _restore_later(stack: ExitStack, setting: Path) -> None:
     stack.callback(setting.write_text, selected[1] if selected else text)
 
 
-def _serve(image: Path, disk: Shared) -> None:
+def _serve(image: Path, size_bytes: int, disk: Device) -> None:
     fuse = os.open("/dev/fuse", os.O_RDWR)
     options = f"fd={fuse},rootmode=100000,user_id=0,group_id=0".encode()
     if ctypes.CDLL(None, use_errno=True).mount(b"benchmark", bytes(image), b"fuse", 0, options):
         raise OSError(ctypes.get_errno(), "cannot mount a FUSE file, which needs root")
     disk.is_ready = True
     try:
-        _handle_requests(fuse, disk)
+        _handle_requests(fuse, size_bytes, disk)
     except OSError as error:
         if error.errno != ENODEV:
             raise
     select.select([], [], [])  # The file is unmounted, and the parent kills this process.
 
 
-def _handle_requests(fuse: int, disk: Shared) -> None:
+def _handle_requests(fuse: int, size_bytes: int, disk: Device) -> None:
     """Serve reads and writes from one queue."""
 
     def reply(request_id: int, body: bytes, errno: int = 0) -> None:
         os.writev(fuse, [_REPLY_HEADER.pack(_REPLY_HEADER.size + len(body), -errno, request_id), body])
 
     content = ctypes.CDLL(None).memfd_create(b"disk", 0)  # conda's Python lacks `os.memfd_create`
-    os.ftruncate(content, SIZE_BYTES)
+    os.ftruncate(content, size_bytes)
     request = memoryview(bytearray(2 << 20))
     delayed: deque[_DelayedReply] = deque()
     busy_until = 0.0
@@ -116,14 +135,18 @@ def _handle_requests(fuse: int, disk: Shared) -> None:
         opcode, request_id, offset, size = _REQUEST.unpack_from(request)
         if opcode in (_READ, _WRITE):
             if opcode == _READ:
+                disk.reads += 1
                 body = os.pread(content, size, offset)
             else:
+                disk.writes += 1
                 body = struct.pack("<I4x", os.pwrite(content, request[_REQUEST.size :][:size], offset))
             due_at = now = time.monotonic()
             if disk.is_started:
                 busy_until = max(busy_until, now - _BURST_S) + max(size / BYTES_PER_S, 1 / IOPS)
                 due_at = max(busy_until, now + LATENCY_S)
             delayed.append(_DelayedReply(due_at, request_id, body))
+        elif opcode == _GETATTR:
+            reply(request_id, _ATTRIBUTES.pack(3600, 1, size_bytes, size_bytes // 512, 0o100600, 1))
         elif opcode in _FIXED_REPLIES:
             reply(request_id, _FIXED_REPLIES[opcode])
         elif opcode not in _WITHOUT_REPLY:

@@ -1,7 +1,7 @@
 """The experiments, in the order of docs/benchmarks.md."""
 
 from benchmarks.experiments import (
-    cloud_volume,
+    cloud,
     cold_reads,
     compacted_uploads,
     disturbances,
@@ -28,7 +28,7 @@ EXPERIMENTS = (
     production.EXPERIMENT,
     side_by_side.EXPERIMENT,
     *disturbances.EXPERIMENTS,
-    cloud_volume.EXPERIMENT,
+    cloud.EXPERIMENT,
     steady_state.EXPERIMENT,
     one_broker.EXPERIMENT,
     three_brokers.EXPERIMENT,

@@ -60,14 +60,14 @@ def measure(system: System, workspace: Workspace) -> Values:
     with workspace.cluster(system, tls=tls) as cluster:
         measure_load = partial(_measure_load, cluster, warm_up_s, workspace.seconds(_MEASURED_S))
         try:
-            with _clients(cluster, tls, SMALL) as clients:
+            with clients_of(cluster, tls, SMALL) as clients:
                 if system.is_kafka:
                     clients.send(_JVM_WARM_UP_PER_S * workspace.seconds(_JVM_WARM_UP_S), _JVM_WARM_UP_PER_S)
                 values |= measure_load(clients, SMALL)
                 values |= measure_load(clients, SERVICES)
                 if not system.is_kafka:
                     values |= _profile(cluster, clients, workspace)
-            with _clients(cluster, tls, BULK) as clients:
+            with clients_of(cluster, tls, BULK) as clients:
                 values |= measure_load(clients, BULK)
         except (LoadError, BrokerFailedError, OSError) as error:
             raise IncompleteError(values) from error
@@ -75,7 +75,8 @@ def measure(system: System, workspace: Workspace) -> Values:
 
 
 @contextmanager
-def _clients(cluster: Cluster, tls: TlsListener, load: Load) -> Iterator[Services]:
+def clients_of(cluster: Cluster, tls: TlsListener, load: Load) -> Iterator[Services]:
+    """Create the topic of a load, and run its clients for the duration of the block."""
     topics.create(cluster, load.name, load.shape.partitions)
     with java_clients.services(tls.bootstrap, load.name, load.shape, tls.certificate) as clients:
         yield clients
