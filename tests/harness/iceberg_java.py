@@ -1,20 +1,37 @@
-"""Iceberg's Java library from Maven: the REST catalog of its tests, and an engine that reads and maintains tables.
+"""Iceberg's Java library from Maven: the REST catalog of its tests, an engine that reads and maintains tables, and Spark.
 
-Both raise `benchmarks.kafka_jars.KafkaUnavailableError` if Java, Maven or the jars are missing.
+All raise `benchmarks.kafka_jars.KafkaUnavailableError` if Java, Maven or the jars are missing.
 """
 
 from __future__ import annotations
 
 import contextlib
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.kafka_jars import CLIENTS_VERSION, REPOSITORY, compile_program, java_command
 
 _POM = REPOSITORY / "tests" / "foreign" / "iceberg" / "pom.xml"
-_JVM_OPTIONS = ("-Xmx1G", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Daws.disableEc2Metadata=true")
+ICEBERG_1_9 = _POM.parent / "iceberg-1.9" / "pom.xml"
+ICEBERG_NEWEST = _POM.parent / "iceberg-newest" / "pom.xml"
+_SPARK = _POM.parent / "spark" / "pom.xml"
+_OPENED_FOR_SPARK = (
+    "java.lang.invoke",
+    "java.net",
+    "java.nio",
+    "java.util",
+    "sun.nio.ch",
+    "sun.util.calendar",
+)
+_JVM_OPTIONS = (
+    "-Xmx1G",
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-Daws.disableEc2Metadata=true",
+    *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in _OPENED_FOR_SPARK),
+)
 _S3_FILE_IO = {"io-impl": "org.apache.iceberg.aws.s3.S3FileIO", "s3.path-style-access": "true"}
 
 
@@ -37,9 +54,9 @@ class S3Settings(NamedTuple):
 
 
 @contextlib.contextmanager
-def _java(main_class: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    compile_program(_POM.with_name(f"{main_class}.java"), _POM, CLIENTS_VERSION)
-    command = java_command(main_class, arguments, jvm=_JVM_OPTIONS, pom=_POM, version=CLIENTS_VERSION)
+def _java(main_class: str, *arguments: str, pom: Path = _POM) -> Iterator[subprocess.Popen[str]]:
+    compile_program(_POM.with_name(f"{main_class}.java"), pom, CLIENTS_VERSION)
+    command = java_command(main_class, arguments, jvm=_JVM_OPTIONS, pom=pom, version=CLIENTS_VERSION)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
@@ -92,7 +109,29 @@ class OutsideEngine:
 
 
 @contextlib.contextmanager
-def outside_engine() -> Iterator[OutsideEngine]:
+def outside_engine(pom: Path = _POM) -> Iterator[OutsideEngine]:
     """Yield an engine. Call its `open` before any command on a table."""
-    with _java("OutsideEngine") as process:
+    with _java("OutsideEngine", pom=pom) as process:
         yield OutsideEngine(process)
+
+
+@contextlib.contextmanager
+def spark(folder: Path) -> Iterator[Callable[[str], list[str]]]:
+    """Yield a function that runs one line of Spark SQL. Spark uses the SQLite catalog `lake` in `folder`."""
+    lake = "spark.sql.catalog.lake"
+    settings = {
+        "spark.driver.host": "127.0.0.1",
+        "spark.ui.enabled": "false",
+        "spark.local.dir": folder,
+        "spark.sql.warehouse.dir": folder / "spark",
+        "spark.sql.shuffle.partitions": "1",
+        "spark.sql.extensions": "org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions",
+        lake: "org.apache.iceberg.spark.SparkCatalog",
+        f"{lake}.type": "jdbc",
+        f"{lake}.uri": f"jdbc:sqlite:{folder}/catalog.db",
+        f"{lake}.warehouse": folder / "warehouse",
+        f"{lake}.clients": "1",
+        f"{lake}.cache-enabled": "false",
+    }
+    with _java("SparkSql", *(f"{name}={value}" for name, value in settings.items()), pom=_SPARK) as process:
+        yield OutsideEngine(process).run

@@ -16,7 +16,7 @@ from strandline_cli.export import rows as export_rows
 from strandline_cli.table.access import Access
 from strandline_cli.table.catalog import open_catalog
 from strandline_cli.table.checkpoint import BatchDigest, Checkpoint, Position
-from strandline_cli.table.commit import Base, Commit
+from strandline_cli.table.commit import Base, Commit, Outcome
 from strandline_cli.table.converter import Converter
 from strandline_cli.table.data_files import DataFiles
 from strandline_cli.table.iceberg_table import IcebergTable
@@ -91,6 +91,21 @@ class Lake:
         values = [rows[column].to_pylist() for column in columns]
         return values[0] if len(columns) == 1 else list(zip(*values, strict=True))
 
+    def used_manifests(self) -> set[str]:
+        """Return the locations of the manifests and manifest lists of all snapshots."""
+        locations = set()
+        with self.table() as table:
+            for snapshot in table.snapshots():
+                locations.add(snapshot.manifest_list)
+                locations.update(manifest.manifest_path for manifest in snapshot.manifests(table.io))
+        return locations
+
+    def expire(self, *sequence_numbers: int) -> None:
+        """Remove snapshots without deleting a file, even if that leaves a gap in the history."""
+        with self.table() as table:
+            ids = [old.snapshot_id for old in table.snapshots() if old.sequence_number in sequence_numbers]
+            table.maintenance.expire_snapshots().by_ids(ids).commit()
+
     def files(self, pattern: str) -> set[str]:
         """Return the locations of the warehouse's files whose names match a pattern."""
         return {f"file://{path}" for path in self.folder.glob(f"warehouse/**/{pattern}")}
@@ -110,3 +125,15 @@ def prepare_commit(
     return Commit(
         table, Base(table.checkpoint, table.metadata), converter.columns, files.finish(), checkpoint
     )
+
+
+def prepare_next(table: IcebergTable, now_ms: int = NOW_MS) -> Commit:
+    """Return the commit of the table's next record."""
+    offset = table.checkpoint.positions[0].next_offset if table.checkpoint else 0
+    return prepare_commit(table, spec_of(), raw_rows([b"x"], offset), now_ms)
+
+
+def append(table: IcebergTable, count: int = 1, now_ms: int = NOW_MS) -> None:
+    """Make `count` commits of one record each."""
+    for _ in range(count):
+        assert prepare_next(table, now_ms).attempt(now_ms) is Outcome.COMMITTED

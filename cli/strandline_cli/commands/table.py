@@ -121,6 +121,8 @@ def _reload_endpoint(context: click.Context, servers: str) -> Endpoint:
 
 def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool) -> None:
     """Print the result of --once. Raises ClickException or Abort if a problem or a signal ended the writer early."""
+    for note in status.notes:
+        warn(note.message)
     if status.problem is not None:
         raise click.ClickException(f"{status.problem.reason}: {status.problem.message}")
     if is_interrupted:

@@ -3,6 +3,7 @@
     follower ──▶ backlog ──▶ converter ──▶ data_files ──▶ commit ──▶ iceberg_table
     history                  values                       snapshots  catalog
                              schema                       expiry
+                                                          retention
 
-The second row has what the modules above it use. Call `extra.require_iceberg` before importing any module except `access`.
+The first row uses the modules below it. Call `extra.require_iceberg` before importing any module except `access`.
 """

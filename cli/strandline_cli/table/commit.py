@@ -260,6 +260,8 @@ class Commit:
     def _failed_attempts(self, applied: _Attempt | None) -> list[_Attempt]:
         """Return the attempts that certainly were not applied, and never will be."""
         table = self._table
+        if table.metadata.table_uuid != self._base.metadata.table_uuid:
+            return []  # The attempts went to a table that may only have been renamed.
         id_by_sequence_number = {
             lineage.sequence_number(snapshot): snapshot.snapshot_id for snapshot in table.metadata.snapshots
         }

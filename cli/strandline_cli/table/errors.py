@@ -1,4 +1,4 @@
-"""The exception that stops a writer's progress."""
+"""The exceptions that stop a writer's progress."""
 
 from __future__ import annotations
 
@@ -16,3 +16,7 @@ class ProblemError(Exception):
     def __init__(self, reason: TableReason, message: str) -> None:
         super().__init__(message)
         self.problem = TableProblem(reason, message[:_MAX_MESSAGE_CHARACTERS])
+
+
+class SupersededError(Exception):
+    """The table no longer has the checkpoint that the session continues, or is now in another catalog."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import urlparse
 
@@ -28,7 +28,7 @@ from strandline_cli.table import lineage, schema
 from strandline_cli.table.access import Access
 from strandline_cli.table.catalog import Failures, open_catalog
 from strandline_cli.table.checkpoint import KEY, Checkpoint
-from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cli.table.errors import NEW_TABLE, ProblemError, SupersededError
 from strandline_cluster.model.table import TableIdentity, TableReason, TableSpec
 
 logger = logging.getLogger(__name__)
@@ -60,11 +60,10 @@ class IcebergTable:
         self._identity = identity
         self._reserved_location = access.reserved_location
         self._allows_local_files = access.allows_local_files
-        with self.failures.translated("open the catalog"):
-            properties = access.catalog()
-            self.failures.learn_secrets(properties)
-            self._check_location(properties.get("warehouse", ""))
-            self.catalog: Catalog = open_catalog(properties, self.failures)
+        self._catalog_properties = access.catalog
+        properties = self._read_properties()
+        self._catalog_address = _address_of(properties)
+        self.catalog = self._open_catalog(properties)
         with contextlib.ExitStack() as on_failure, self.failures.translated(f"load or create {self.name}"):
             on_failure.callback(self.close)
             self.loaded: Table = self._load_or_create()
@@ -91,6 +90,17 @@ class IcebergTable:
         """Close the catalog's connections."""
         self.catalog.close()
 
+    def reconnect(self) -> None:
+        """Read the catalog's properties again, and authenticate with them. Call `reload` afterwards.
+
+        Raises SupersededError if they name another catalog, which cannot tell whether an earlier commit was applied.
+        """
+        properties = self._read_properties()
+        if _address_of(properties) != self._catalog_address:
+            raise SupersededError
+        previous, self.catalog = self.catalog, self._open_catalog(properties)
+        previous.close()
+
     def reload(self) -> None:
         """Load the table and its checkpoint again."""
         with self.failures.translated(f"load {self.name}"):
@@ -114,6 +124,17 @@ class IcebergTable:
                     f"cannot delete unused files of {self.name} ({self.failures.describe(error)})"
                 )
                 return
+
+    def _read_properties(self) -> Mapping[str, str]:
+        with self.failures.translated("open the catalog"):
+            properties = self._catalog_properties()
+        self.failures.learn_secrets(properties)
+        self._check_location(properties.get("warehouse", ""))
+        return properties
+
+    def _open_catalog(self, properties: Mapping[str, str]) -> Catalog:
+        with self.failures.translated("open the catalog"):
+            return open_catalog(properties, self.failures)
 
     def _load_or_create(self) -> Table:
         with contextlib.suppress(NoSuchTableError, NoSuchNamespaceError):
@@ -187,6 +208,11 @@ class IcebergTable:
                 f"{self.name} would be stored under {self._reserved_location}, which belongs to the cluster's tiered "
                 "storage; give the catalog a warehouse with another prefix or bucket",
             )
+
+
+def _address_of(properties: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the properties that select a catalog."""
+    return {name: properties.get(name) for name in ("uri", "warehouse", "prefix", "name")}
 
 
 def _is_local(location: str) -> bool:

@@ -26,8 +26,13 @@ from strandline_cluster.model.table import TableReason
 
 def ancestors(metadata: TableMetadata) -> Iterator[Snapshot]:
     """Yield the current snapshot and its ancestors, up to the first expired one."""
+    return ancestors_of(metadata, metadata.current_snapshot_id)
+
+
+def ancestors_of(metadata: TableMetadata, snapshot_id: int | None) -> Iterator[Snapshot]:
+    """Yield a snapshot and its ancestors, up to the first expired one."""
     by_id: dict[int | None, Snapshot] = {snapshot.snapshot_id: snapshot for snapshot in metadata.snapshots}
-    snapshot = by_id.pop(metadata.current_snapshot_id, None)
+    snapshot = by_id.pop(snapshot_id, None)
     while snapshot is not None:
         yield snapshot
         snapshot = by_id.pop(snapshot.parent_snapshot_id, None)

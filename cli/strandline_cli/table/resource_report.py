@@ -94,6 +94,8 @@ class Reporter:
             yield finding("Lagging", message, WAITING)
         if status.warning is not None:
             yield finding("WriterWarning", status.warning, NOTE)
+        for note in status.notes:
+            yield finding(note.reason, note.message, NOTE)
 
 
 def report_without_writer(generation: int, reason: str, message: str, now_ms: int) -> dict[str, Any]:

@@ -27,13 +27,13 @@ import pyarrow as pa
 from strandline_broker.seams.clock import Clock
 from strandline_cli.client.gaps import MissingRecordsError
 from strandline_cli.export.rows import convert_slices
-from strandline_cli.table import data_files
+from strandline_cli.table import data_files, expiry
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position, offsets_of
 from strandline_cli.table.commit import Base, Commit, Outcome
 from strandline_cli.table.converter import Converter, IncompatibleRowError
 from strandline_cli.table.data_files import DataFiles
-from strandline_cli.table.errors import ProblemError
+from strandline_cli.table.errors import ProblemError, SupersededError
 from strandline_cli.table.follower import DivergedError
 from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.source import Source
@@ -68,10 +68,6 @@ class Job(NamedTuple):
     """Receives each new status."""
     is_once: bool
     """Whether to return at the topic's current end or at the first problem, instead of following the topic."""
-
-
-class SupersededError(Exception):
-    """The table no longer has the checkpoint that the session continues."""
 
 
 class Session:
@@ -118,6 +114,7 @@ class Session:
     def status(self) -> TableStatus:
         """Return the current status."""
         checkpoint = self._table.checkpoint
+        history_note = expiry.describe_history(self._table.name, self._table.metadata, self._clock.now_ms())
         return TableStatus(
             lag=self._follower.lag_of(self._committed_positions()),
             rows=checkpoint.rows if checkpoint else 0,
@@ -126,6 +123,7 @@ class Session:
             open_transactions=self._follower.open_transactions(),
             problem=self._follower.problem() or self._problem,
             warning=self._offsets_warning or self._table.cleanup_failure,
+            notes=(history_note,) if history_note else (),
         )
 
     def _committed_positions(self) -> dict[int, Position]:
@@ -258,14 +256,14 @@ class Session:
     # -- commits -----------------------------------------------------------------------------------------------------
 
     def _commit(self) -> None:
-        """Commit the written rows, unless the checkpoint would not change."""
+        """Commit the written rows, unless the checkpoint would not change and the table needs no repair."""
         self._commit_due = self._clock.monotonic() + self._interval_s
         positions = self._follower.start_positions | self._written
         base = self._base.checkpoint
         has_advanced = offsets_of(positions) != offsets_of(self._committed_positions())
         # Without a checkpoint, the next writer would begin at a later log start, and would not notice the loss.
         needs_first_checkpoint = base is None and self._follower.has_reached_first_end
-        if not (has_advanced or needs_first_checkpoint or self._table.has_outdated_property):
+        if not (has_advanced or needs_first_checkpoint or self._needs_repair()):
             return
         assert self._follower.topic_id is not None, "the topic was fetched, or the table has a checkpoint"
         files = self._files.finish()
@@ -288,12 +286,21 @@ class Session:
         self._begin_files()
         self._commit_offsets()
 
+    def _needs_repair(self) -> bool:
+        """Return whether the table needs a commit even if the topic is idle."""
+        table = self._table
+        if table.checkpoint is None:
+            return False
+        return table.has_outdated_property or expiry.can_repair_gap(table.metadata, self._clock.now_ms())
+
     def _commit_with_retries(self, commit: Commit) -> None:
         """Repeat a commit until its outcome is known. Raises SupersededError, and ProblemError if the writer gives up."""
         pause_s = IDLE_PAUSE_S
         failure: ProblemError | None = None
         while True:
             try:
+                if failure is not None:
+                    self._table.reconnect()  # The credentials may have been revoked.
                 outcome = commit.attempt(self._clock.now_ms())
             except ProblemError as error:
                 if error.problem.reason.is_stall:

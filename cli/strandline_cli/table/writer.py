@@ -16,9 +16,9 @@ from typing import Final
 
 from strandline_broker.seams.clock import SystemClock
 from strandline_cli.table.access import Access
-from strandline_cli.table.errors import ProblemError
+from strandline_cli.table.errors import ProblemError, SupersededError
 from strandline_cli.table.iceberg_table import IcebergTable
-from strandline_cli.table.session import REPORT_INTERVAL_S, Job, Session, SupersededError
+from strandline_cli.table.session import REPORT_INTERVAL_S, Job, Session
 from strandline_cli.table.source import Source
 from strandline_cli.table.values import ValueDecoder
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableStatus
@@ -137,4 +137,7 @@ class _Writer:
                 logger.warning("%s: %s", *status.problem)
         if status.warning is not None and status.warning != previous.warning:
             logger.warning("%s", status.warning)
+        for note in status.notes:
+            if note not in previous.notes and not self._job.is_once:
+                logger.warning("%s: %s", *note)
         self._report(status)

@@ -373,6 +373,22 @@ class TableProblem(NamedTuple):
     message: str
 
 
+class NoteReason(StrEnum):
+    """What a user should know about a table, although the writer makes progress."""
+
+    SNAPSHOT_GAP = "SnapshotGap"
+    """A snapshot has expired before an older one, which makes expiry by some engines unsafe."""
+    LONG_HISTORY = "LongHistory"
+    """A tag, a branch or a retention policy keeps the writer from expiring many snapshots."""
+
+
+class TableNote(NamedTuple):
+    """A reason, and a message with the cause and the next step. The message has no values of records."""
+
+    reason: NoteReason
+    message: str
+
+
 class OpenTransaction(NamedTuple):
     """The oldest open transaction of a partition. The table gets no later record of that partition until it ends."""
 
@@ -400,3 +416,4 @@ class TableStatus:
     """Why the writer makes no progress, or None if nothing stops it."""
     warning: str | None = None
     """A failure that does not stop the writer, such as a denied commit of the group's offsets."""
+    notes: tuple[TableNote, ...] = ()

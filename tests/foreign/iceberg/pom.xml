@@ -4,6 +4,7 @@
   <groupId>io.strandline</groupId>
   <artifactId>iceberg-tests</artifactId>
   <version>0</version>
+  <packaging>pom</packaging>
   <properties>
     <iceberg.version>1.10.0</iceberg.version>
   </properties>

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from pyiceberg.catalog.sql import SqlCatalog
-from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.exceptions import CommitFailedException, UnauthorizedError
 from tests.harness import commands
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.schema_registry import FakeRegistry
@@ -186,6 +186,37 @@ def test_a_catalog_that_refuses_every_commit_is_a_problem(lake, topic, monkeypat
     problem = lake.write_once(spec_of(topic.name)).problem
     assert problem.reason is TableReason.CATALOG_UNAVAILABLE
     assert "the branch is locked" in problem.message
+
+
+@pytest.mark.parametrize("change", ["token", "name"])
+def test_a_rejected_commit_reads_the_properties_again(lake, cluster, monkeypatch, change):
+    commit_table = SqlCatalog.commit_table
+
+    def revoke(catalog, *arguments):
+        if catalog.properties.get("token") != "second":
+            lake.properties |= {"token": "second", change: "second"}
+            raise UnauthorizedError("expired")
+        return commit_table(catalog, *arguments)
+
+    monkeypatch.setattr(SqlCatalog, "commit_table", revoke)
+    topic = Topic(cluster.bootstrap, f"new-{change}")
+    topic.write(b"a")
+    assert lake.write_once(spec_of(topic.name)).problem is None
+    assert lake.rows("value") == [b"a"]
+
+
+def test_a_gap_in_the_history_is_repaired_while_the_topic_is_idle(lake, topic):
+    spec = spec_of(topic.name)
+    for value in (b"a", b"b", b"c"):
+        topic.write(value)
+        lake.write_once(spec)
+    lake.expire(2)
+    with lake.table() as table:
+        table.manage_snapshots().create_tag(table.snapshots()[0].snapshot_id, "audit").commit()
+        assert [note.reason for note in lake.write_once(spec).notes] == ["SnapshotGap"]
+        table.manage_snapshots().remove_tag("audit").commit()
+        assert lake.write_once(spec).notes == ()
+        assert [snapshot.sequence_number for snapshot in table.refresh().snapshots()] == [3, 4]
 
 
 def test_a_running_writer_follows_new_partitions_and_a_rollback(lake, topic):

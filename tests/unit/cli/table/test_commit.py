@@ -9,7 +9,17 @@ from pyiceberg.exceptions import CommitFailedException, ForbiddenError
 from pyiceberg.table.snapshots import Operation, Summary
 from pyiceberg.table.update import AddSnapshotUpdate, RemoveSnapshotRefUpdate, SetSnapshotRefUpdate
 from pyiceberg.types import StringType
-from tests.harness.tables import IDENTITY, NAME, NOW_MS, Lake, prepare_commit, raw_rows, spec_of
+from tests.harness.tables import (
+    IDENTITY,
+    NAME,
+    NOW_MS,
+    Lake,
+    append,
+    prepare_commit,
+    prepare_next,
+    raw_rows,
+    spec_of,
+)
 
 from strandline_cli.table import commit as commit_module
 from strandline_cli.table import data_files, expiry, snapshots
@@ -33,17 +43,6 @@ def lake(tmp_path):
 def open_table(lake):
     with contextlib.ExitStack() as stack:
         yield lambda: stack.enter_context(contextlib.closing(IcebergTable(SPEC, IDENTITY, lake.access)))
-
-
-def prepare(table, now_ms=NOW_MS):
-    """Return the commit of the table's next record."""
-    offset = table.checkpoint.positions[0].next_offset if table.checkpoint else 0
-    return prepare_commit(table, SPEC, raw_rows([b"x"], offset), now_ms)
-
-
-def append(table, count=1, now_ms=NOW_MS):
-    for _ in range(count):
-        assert prepare(table, now_ms).attempt(now_ms) is Outcome.COMMITTED
 
 
 def around_next_request(table, before=lambda send: send()):
@@ -81,33 +80,23 @@ def stall_of(open_table):
     return caught.value.problem.reason
 
 
-def used_files(lake):
-    with lake.table() as table:
-        manifests = {
-            manifest.manifest_path
-            for snapshot in table.snapshots()
-            for manifest in snapshot.manifests(table.io)
-        }
-        return manifests | {snapshot.manifest_list for snapshot in table.snapshots()}
-
-
 @pytest.mark.parametrize("earlier", [0, 1])
 def test_a_stale_writer_is_refused_and_deletes_its_files(lake, open_table, earlier):
     stale = open_table()
     append(stale, earlier)
     with lake.table() as table:
         table.transaction().set_properties({"commit.retry.num-retries": "9"}).commit_transaction()
-    commit = prepare(stale)
+    commit = prepare_next(stale)
     around_next_request(stale, lambda send: (append(open_table()), send()))
     assert [commit.attempt(NOW_MS), commit.attempt(NOW_MS)] == [Outcome.REFUSED, Outcome.ABANDONED]
     assert lake.rows("offset") == list(range(earlier + 1))
-    assert (len(lake.files("*.parquet")), lake.files("*.avro")) == (earlier + 1, used_files(lake))
+    assert (len(lake.files("*.parquet")), lake.files("*.avro")) == (earlier + 1, lake.used_manifests())
 
 
 def test_the_same_files_are_committed_after_a_rewrite(lake, open_table):
     table = open_table()
     append(table)
-    commit = prepare(table)
+    commit = prepare_next(table)
     around_next_request(table, lambda send: (rewrite_and_expire(lake), send()))
     assert [commit.attempt(NOW_MS), commit.attempt(NOW_MS)] == [Outcome.REFUSED, Outcome.COMMITTED]
     assert (lake.rows("offset"), len(lake.files("*.parquet"))) == ([0, 1], 2)
@@ -124,7 +113,7 @@ def test_an_unknown_outcome_neither_repeats_nor_deletes_rows(lake, open_table, f
         raise TimeoutError
 
     append(table)
-    commit = prepare(table)
+    commit = prepare_next(table)
     around_next_request(table, drop)
     with pytest.raises(ProblemError, match="TimeoutError"):
         commit.attempt(NOW_MS)
@@ -141,13 +130,25 @@ def test_an_unknown_outcome_neither_repeats_nor_deletes_rows(lake, open_table, f
 
 def test_an_abandoned_commit_keeps_the_files_of_a_request_that_may_still_arrive(lake, open_table):
     table, requests = open_table(), []
-    commit = prepare(table)
+    commit = prepare_next(table)
     around_next_request(table, lambda send: requests.append(send) or 1 / 0)
     with pytest.raises(ProblemError):
         commit.attempt(NOW_MS)
     assert commit.attempt(NOW_MS + commit_module.MAX_FILE_AGE_MS) is Outcome.ABANDONED
     requests[0]()
     assert lake.rows("offset") == [0]
+
+
+def test_a_commit_keeps_its_files_if_another_table_takes_the_name(lake, open_table):
+    table = open_table()
+    commit = prepare_next(table)
+    around_next_request(table, lambda send: send() and 1 / 0)
+    with pytest.raises(ProblemError):
+        commit.attempt(NOW_MS)
+    table.catalog.rename_table(NAME, "shop.archive")
+    append(open_table(), 2)
+    assert commit.attempt(NOW_MS) is Outcome.ABANDONED
+    assert lake.rows("offset", name="shop.archive") == [0]
 
 
 def fail_with(error):
@@ -170,7 +171,7 @@ def test_files_are_deleted_if_the_catalog_has_rejected_every_attempt(
 ):
     monkeypatch.setattr(commit_module, "MAX_ATTEMPTS", len(errors))
     table = open_table()
-    commit = prepare(table)
+    commit = prepare_next(table)
     for error in errors:
         around_next_request(table, fail_with(error))
         with contextlib.suppress(ProblemError):
@@ -185,7 +186,7 @@ def test_a_rejection_of_an_applied_commit_deletes_no_rows(lake, open_table):
         raise CommitFailedException
 
     table = open_table()
-    commit = prepare(table)
+    commit = prepare_next(table)
     around_next_request(table, repeat)
     assert commit.attempt(NOW_MS) is Outcome.REFUSED
     rewrite_and_expire(lake)
@@ -196,7 +197,7 @@ def test_a_rejection_of_an_applied_commit_deletes_no_rows(lake, open_table):
 @pytest.mark.parametrize(("operation", "file_count"), [(Operation.APPEND, 0), (Operation.OVERWRITE, 1)])
 def test_a_replaced_table_that_keeps_the_properties_stalls(lake, open_table, operation, file_count):
     append(open_table())
-    files = prepare(open_table())._files[:file_count]
+    files = prepare_next(open_table())._files[:file_count]
     with lake.table() as table:
         table.catalog.commit_table(table, (), (RemoveSnapshotRefUpdate(ref_name="main"),))
         staged = snapshots.stage_append(table.refresh(), table.schema(), files, {}, NOW_MS).snapshot
@@ -218,7 +219,7 @@ def test_the_checkpoint_survives_an_erasure_and_an_expiry(lake, open_table, eras
 
 
 def test_new_field_ids_are_not_committed_after_another_engine_took_them(lake, open_table):
-    commit = prepare(open_table())
+    commit = prepare_next(open_table())
     with lake.table() as table:
         table.update_schema().add_column("note", StringType()).commit()
     assert commit.attempt(NOW_MS) is Outcome.ABANDONED
@@ -244,7 +245,7 @@ def test_the_checkpoint_survives_an_expiry_and_follows_a_rollback(lake, open_tab
 @pytest.mark.parametrize("earlier", [0, 1])
 def test_rows_of_another_program_stall_the_writer(lake, open_table, earlier):
     append(open_table(), earlier)
-    files = prepare(open_table())._files
+    files = prepare_next(open_table())._files
     with (
         lake.table() as table,
         table.transaction() as transaction,
@@ -287,17 +288,11 @@ def test_metadata_stays_small_and_only_unused_files_are_deleted(lake, open_table
     monkeypatch.setattr(snapshots, "_MERGE_COUNT", 3)
     monkeypatch.setattr(snapshots, "_TIER_LIMITS", (3, 9, 27))
     table = open_table()
-    append(table, 2)
-    tagged = table.metadata.current_snapshot_id
-    table.loaded.manage_snapshots().create_tag(tagged, "audit").commit()
-    append(table, 30)
-    assert (len(table.metadata.snapshots), table.cleanup_failure) == (13, None)
+    append(table, 32)
+    assert (len(table.metadata.snapshots), table.cleanup_failure) == (12, None)
     assert len(snapshots.read_manifests(table.loaded, table.metadata.current_snapshot())) <= 6
-    assert (lake.files("*.avro"), len(lake.files("*.metadata.json")) <= 12) == (used_files(lake), True)
-    assert (lake.rows("offset"), len(table.loaded.scan(snapshot_id=tagged).to_arrow())) == (
-        list(range(32)),
-        2,
-    )
+    assert (lake.files("*.avro"), len(lake.files("*.metadata.json")) <= 12) == (lake.used_manifests(), True)
+    assert lake.rows("offset") == list(range(32))
     assert len(expiry.choose_expired(table.metadata, NOW_MS + 60_000)) == 1
     assert len(expiry.choose_expired(table.metadata, NOW_MS + 400 * DAY_MS)) == 3
 
