@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from strandline_broker.log.cold_reads import READ_THREADS
 from strandline_broker.log.file_worker import FILE_THREADS
-from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
+from strandline_broker.log.flusher import SYNC_THREADS
 from strandline_broker.seams.disk import is_out_of_space
 from strandline_cluster.backoff import Backoff
 
@@ -165,7 +165,7 @@ class DiskThreads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, threads: Threads) -> None:
         self._loop = loop
-        self.syncs = threads.workers("log-sync", MAX_PARALLEL_SYNCS)
+        self.syncs = threads.workers("log-sync", SYNC_THREADS)
         """Syncs appended records to the disk (`log.flusher`)."""
         self.serial_pool = threads.pool("disk")
         """Runs the jobs of `run` in order. It has one thread, because the log manager's blocking calls must not overlap."""

@@ -439,6 +439,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    JOURNAL_UNAVAILABLE = (
+        "JournalUnavailable",
+        "Check the broker's free space and offline logs, and give a busy volume more throughput.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     NO_ROOM_FOR_REPLICA = (
         "NoRoomForReplica",
         "Enlarge the volume, shorten a retention, or revert the change; the copy starts by itself when there is room.",

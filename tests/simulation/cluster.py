@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from tests.simulation.journal import Journal
 
 BROKER_SETTINGS = {
+    "journal_bytes": "131072",  # so small that the ring exists from the start, and wraps several times a second
     "lease_duration_ms": "4000",
     "lease_renew_ms": "1200",
     "log_cleaner_enable": "false",

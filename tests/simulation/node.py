@@ -202,6 +202,8 @@ class Node:
         if process is None:
             return False
         self.journal.event(f"{process.name} ends")
+        if self.broker is not None:
+            self.journal.counts["journaled syncs before stops"] += self.broker.flusher.journaled_syncs
         process.kept.append(self.broker)
         self.broker = None
         self.clean_stop = self.stopping = False

@@ -33,8 +33,9 @@ _HOT_MODULES_BY_PACKAGE: Final = {
     "api.handlers": "fetch fetch_replica produce",
     "log": (
         "append_times boundaries changes cold_reads compaction_history epochs files flusher index_file indexes log "
-        "producers segment transactions validate"
+        "producers segment sync_latency transactions validate"
     ),
+    "log.journal": "layout ring tokens",
     "net": "buffers connection deadline metrics peers tls turns",
     "replica": "copying fetcher follower_session leadership partition repeated_reads throttle tier",
     "seams": "clock disk local_disk local_network network poller scheduler threads",

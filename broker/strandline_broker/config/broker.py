@@ -457,6 +457,13 @@ class BrokerConfig(TieringConfig):
         "and with `Replicated` when the in-sync replicas have it in memory, as in Kafka.",
         choices=("Fsync", "Replicated"),
     )
+    journal_bytes: int = key(
+        128 << 20,
+        "Maximum size of the journal, which syncs small appends together on a slow volume. It takes at most 2 % of the "
+        "volume. 0 turns it off.",
+        minimum=0,
+        maximum=1 << 30,
+    )
     log_scrub_interval_ms: int = key(
         6 * 3_600_000, "Interval between passes that verify and repair all files on the volume.", minimum=1000
     )

@@ -36,6 +36,9 @@ from strandline_broker.seams.disk import is_out_of_descriptors
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from strandline_broker.log.files import ClosedFile
+    from strandline_broker.seams.disk import File
+
 logger = logging.getLogger(__name__)
 
 # A job that finds no free file descriptor is tried this many times, which takes about five seconds.
@@ -105,6 +108,8 @@ class FileChanges:
         "_ran",
         "_results",
         "_steps",
+        "_sync_error",
+        "_sync_lock",
         "_waiters",
         "added",
         "blocks_appends",
@@ -137,6 +142,9 @@ class FileChanges:
         self._is_running = False
         # The id of the thread that is inside `inline()`, or 0.
         self._inline_thread = 0
+        # See `sync_segment`.
+        self._sync_lock = threading.Lock()
+        self._sync_error: OSError | None = None
 
     @property
     def is_inline(self) -> bool:
@@ -147,6 +155,11 @@ class FileChanges:
     def pending(self) -> int:
         """The number of unfinished steps."""
         return self.added - self._finished
+
+    @property
+    def delays_sync(self) -> bool:
+        """Whether a sync would have to wait for a step, or would fail because of one."""
+        return self.needed_for_sync > self._finished or self.error is not None
 
     @property
     def running(self) -> int:
@@ -290,6 +303,28 @@ class FileChanges:
             yield
         finally:
             self._inline_thread = outer_thread
+
+    def sync_segment(self, file: File | ClosedFile) -> None:
+        """Sync a file of the log. After one failure, every call fails until `clear_errors`. Blocks. Raises DiskError.
+
+        Linux reports a write error only once. Steps and the flusher sync the same segment, so one of them could otherwise
+        succeed although the other has just learned that the records were not written.
+        """
+        with self._sync_lock:
+            if self._sync_error is not None:
+                raise self._sync_error
+            try:
+                file.datasync()
+            except OSError as error:
+                if not is_out_of_descriptors(error):
+                    self._sync_error = error
+                raise
+
+    def clear_errors(self) -> None:
+        """Let steps and syncs run again, because the log is being recovered. Waits for a running sync."""
+        with self._sync_lock:
+            self.error = None
+            self._sync_error = None
 
     def cancel(self, error: OSError) -> None:
         """Skip all steps that have not started, and wait for the running one. Blocks."""

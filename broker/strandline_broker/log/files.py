@@ -61,6 +61,7 @@ class FileCache:
         "_former_paths",
         "_lock",
         "_newest_writer",
+        "_pinned",
         "_send_limit",
         "_writers",
         "cold_reads",
@@ -86,6 +87,8 @@ class FileCache:
         # A writer is added just before it appends. That first append must not count as a sign that the writer is still in
         # use, so `_take_idle_writer` records the size of the most recently added writer again.
         self._newest_writer: Writer | None = None
+        # The writers that must not be told to release their files.
+        self._pinned: set[Writer] = set()
         self._lock = threading.Lock()
         # Lets `open` notice an eviction that happened while it did not hold the lock.
         self._evictions = 0
@@ -208,11 +211,25 @@ class FileCache:
             for path in [path for path in self._files if path.startswith(prefix)]:
                 del self._files[path]
 
+    @property
+    def _max_writers(self) -> int:
+        return max(1, self.max_open_files * 15 // 16)
+
+    def pin(self, writer: Writer) -> bool:
+        """Let a writer keep its file until `unpin`. Return False if that would leave too few files for other writers."""
+        if len(self._pinned) >= self._max_writers * 3 // 4:
+            return False
+        self._pinned.add(writer)
+        return True
+
+    def unpin(self, writer: Writer) -> None:
+        """End the effect of `pin`."""
+        self._pinned.discard(writer)
+
     def add_writer(self, writer: Writer) -> None:
         """Register a writer that is about to hold its file. If there are too many, idle writers release theirs."""
-        max_writers = max(1, self.max_open_files * 15 // 16)
         while True:
-            idle = self._take_idle_writer(max_writers)
+            idle = self._take_idle_writer(self._max_writers)
             if idle is None:
                 break
             idle.release()
@@ -225,7 +242,7 @@ class FileCache:
         """Remove and return an idle writer, or return None if there are fewer than `max_writers` writers.
 
         A writer is idle if its size has not changed since the last check. The loop ends even if all writers are busy,
-        because it records each new size, and no writer appends while the loop runs.
+        because it records each new size, no writer appends while the loop runs, and some writers are not pinned.
         """
         with self._lock:
             writers = self._writers
@@ -233,7 +250,7 @@ class FileCache:
                 writers[self._newest_writer] = self._newest_writer.size
             while len(writers) >= max_writers:
                 writer, checked_size = writers.popitem(last=False)
-                if writer.size == checked_size:
+                if writer.size == checked_size and writer not in self._pinned:
                     return writer
                 writers[writer] = writer.size  # still in use, so move it to the end of the queue
         return None

@@ -24,6 +24,9 @@ A sync advances `synced_end` in three steps. `begin_sync` captures the pending c
 leader epochs, directory entries), a thread syncs them, and `finish_sync` applies the result. After a failed sync the
 contents of the disk are unknown, so the log rejects all operations until `reopen`.
 
+A small sync may instead be *journaled*: a copy of its bytes is made durable in a file that all logs share. That needs a
+*token*, which the log must revoke before it changes any stored byte (`journal/tokens.py`).
+
 A truncation lowers the recovery point first, so that recovery after a crash validates everything that the truncation may
 have touched. The log rejects appends until the truncation is durable.
 
@@ -58,6 +61,7 @@ from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.evidence import LastRun
 from strandline_broker.log.files import ClosedFile, FileCache
+from strandline_broker.log.journal.tokens import MAX_ENTRY_BYTES, Group, Journal, Token
 from strandline_broker.log.lookup import OffsetAt, find_first_record, find_latest_record
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
@@ -148,6 +152,10 @@ class RecoveryPointKeeper(Protocol):
         """Record durably that the next cleaning must cover the whole log. Blocks. Raises DiskError."""
         ...
 
+    def replay_journal(self, log: Log) -> None:
+        """Write a failed log's journal entries into its segments, and delete its token. Blocks. Raises DiskError."""
+        ...
+
     def write_failed(self, error: OSError) -> None:
         """Report that an append failed with a disk error."""
         ...
@@ -215,7 +223,9 @@ class Log:
         "_sealed_bytes",
         "_sealing",
         "_staged_bytes",
+        "_token",
         "_unnamed_bases",
+        "_unsynced_bytes",
         "_unsynced_rolls",
         "abort_counts",
         "active",
@@ -288,6 +298,7 @@ class Log:
         self.sync_round = 0
         # The syncs between `begin_sync` and `finish_sync`.
         self._in_flight: list[SyncWork] = []
+        self._token: Token | None = None
         self.failed = ""
         # The thread that runs `reopen`, or 0. Another failure resets it, so that the log stays offline.
         self._reopening_thread = 0
@@ -392,6 +403,8 @@ class Log:
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
         # Whether the active segment's file has changed since the last `begin_sync`.
         self._active_dirty = False
+        # The bytes of all appends since then, including failed ones, which may have left bytes in the file.
+        self._unsynced_bytes = 0
         self.abort_counts = AbortCounts(self.disk, self.changes, self.directory, loaded.evidence.abort_counts)
         self.record_abort_counts()
         # Hold no file until the first append, because most partitions of a large broker are idle.
@@ -523,6 +536,11 @@ class Log:
         """Have the segment that contains `offset` verified and repaired, because a reader has found it corrupt."""
         self.active.forget_shared_read()
         self.watcher.damage_suspected(self, offset)
+
+    def patch(self, segment: Segment, damaged: DamagedRange, batches: bytes) -> None:
+        """Repair a damaged range (see `Segment.patch`). Raises DiskError."""
+        self.revoke_token()
+        segment.patch(damaged, batches)
 
     def report_replay_gaps(self) -> None:
         """Have the ranges that a replay has skipped verified, repaired and replayed."""
@@ -771,6 +789,7 @@ class Log:
         self.staged = []
         active = self.active
         segment_count = len(self.segments)
+        self._unsynced_bytes += self._staged_bytes
         try:
             if self.failed:
                 raise DiskError(errno.EIO, self.failed)
@@ -787,6 +806,8 @@ class Log:
         except CorruptBatch as error:
             self.report_damage(active.base_offset)
             self._undo(DiskError(errno.EBADMSG, str(error)))
+        if self._token is not None and self._unsynced_bytes <= MAX_ENTRY_BYTES:
+            self._token.copy(staged, self._staged_bytes)
         self._staged_bytes = 0
         self._active_dirty = True
         # If the log rolled just before these batches, capture the producer state without them, which is the state at the
@@ -823,7 +844,7 @@ class Log:
             # Some batches were written, possibly to new segments. Remove them durably.
             try:
                 self._cut_segments(self.end_offset)
-                self.changes.add(self.active.unsynced_file.datasync)
+                self.changes.add(partial(self.changes.sync_segment, self.active.unsynced_file))
                 self.changes.add(partial(self.disk.sync_dir, self.directory))
                 self.changes.block_appends()
             except (OSError, CorruptBatch) as undo_error:
@@ -925,6 +946,8 @@ class Log:
         self.segments.append(segment)
         self._bases.append(start)
         self.active = segment
+        if self._token is not None:
+            self._token.settle()  # the journal would otherwise keep the sealed file open
         return True
 
     def _new_segment(self, base_offset: int) -> Segment:
@@ -1359,6 +1382,7 @@ class Log:
 
     def _lower_recovery_point(self, offset: int) -> None:
         """Lower the recovery point to `offset` before the records from there on change. Raises DiskError."""
+        self.revoke_token()
         if self.cleaning is not None:
             self.cleaning.abort_for_change()
         self.sync_round += 1
@@ -1526,6 +1550,7 @@ class Log:
         """Capture the unsynced changes for a thread to sync. Return None if there are none or the log is offline."""
         if self.is_offline_for_caller or not self.wants_sync:
             return None
+        is_small = self._has_only_small_appends
         files = self._dirty_files
         if self._active_dirty:
             files.append(self.active.unsynced_file)
@@ -1539,7 +1564,10 @@ class Log:
         self._dirty_files = []
         self.dirty_directories = set()
         self._active_dirty = False
-        work = SyncWork(self, files, small_files, directories)
+        self._unsynced_bytes = 0
+        if self._token is not None:
+            self._token.drop_copies()
+        work = SyncWork(self, files, small_files, directories, is_small)
         self._in_flight.append(work)
         return work
 
@@ -1583,6 +1611,50 @@ class Log:
                 earlier.round = -1
         return self.begin_sync()
 
+    # -- the journal -----------------------------------------------------------------------------------------
+
+    @property
+    def _has_only_small_appends(self) -> bool:
+        """Whether the next sync covers a few bytes of the active segment, and nothing else."""
+        if self._dirty_files or self.dirty_directories or self.epochs.dirty or self.changes.delays_sync:
+            return False
+        return 0 < self._unsynced_bytes <= MAX_ENTRY_BYTES
+
+    @property
+    def can_journal(self) -> bool:
+        """Whether one entry of the journal could replace the next sync."""
+        token = self._token
+        if token is None or not token.is_usable or self.failed:
+            return False
+        if self._in_flight:
+            return False  # the entry could become durable before the bytes that precede it
+        if self.active.suffix:
+            return False  # a truncation has made a `.swap` file active, which a replay would not find
+        return token.copied_bytes == self._unsynced_bytes and self._has_only_small_appends
+
+    def begin_journaled_sync(self, group: Group) -> SyncWork | None:
+        """Like `begin_sync`, but add the bytes to `group`. Return None if the log needs a direct sync, or none at all.
+
+        Once the group is durable, the result goes to `finish_sync` without being run. If the group fails, it must be run.
+        """
+        token = self._token
+        if token is not None and self.can_journal and token.add_entry(group, self.active):
+            return self.begin_sync()
+        return None
+
+    def request_token(self, journal: Journal) -> None:
+        """Prepare the log for journaled syncs, unless it still has a token."""
+        if not self.failed and (self._token is None or self._token.is_released):
+            self._token = journal.grant(self.directory, self.changes, self._is_offline)
+
+    def _is_offline(self) -> bool:
+        return bool(self.failed)
+
+    def revoke_token(self) -> None:
+        """Add the steps after which no replay overwrites the log's segments. Raises DiskError."""
+        if self._token is not None:
+            self._token.revoke()
+
     # -- closing ---------------------------------------------------------------------------------------------
 
     def close(self, *, clean: bool = True) -> None:
@@ -1594,6 +1666,8 @@ class Log:
         try:
             if clean and self._write_for_close():
                 self.sync()
+            if clean:
+                self.revoke_token()
         except OSError as error:
             self.fail(f"close failed: {error}")
             self._raise_offline()
@@ -1602,7 +1676,7 @@ class Log:
             self._forget_files()
 
     def begin_close(self) -> SyncWork | None:
-        """Write the files of a clean close, and return the sync that must precede `close(clean=False)`.
+        """Write the files of a clean close, and return the sync that must precede `revoke_token` and `close(clean=False)`.
 
         `changes` must be inline. Raises DiskError, KafkaError(KAFKA_STORAGE_ERROR).
         """
@@ -1633,7 +1707,7 @@ class Log:
         Blocks. Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk still fails.
         """
         with self.changes.inline():
-            self.changes.error = None
+            self.changes.clear_errors()
             self._in_flight = [work for work in self._in_flight if not work.is_step]
             synced_end = self.synced_end
             last_run = LastRun(
@@ -1646,6 +1720,8 @@ class Log:
             self.sync_round += 1
             self._reopening_thread = threading.get_ident()
             try:
+                if self.keeper is not None:
+                    self.keeper.replay_journal(self)
                 self._load(now_ms, last_run, names_synced=False)
                 if self.end_offset > synced_end:
                     self.truncate_to(synced_end)
@@ -1693,9 +1769,11 @@ class SyncWork:
     __slots__ = (
         "after_step",
         "directories",
+        "duration_s",
         "end_offset",
         "error",
         "files",
+        "is_small",
         "is_step",
         "log",
         "round",
@@ -1708,8 +1786,13 @@ class SyncWork:
         files: list[File | ClosedFile],
         small_files: Sequence[tuple[str, bytes]],
         directories: list[str],
+        is_small: bool,
     ) -> None:
         self.log = log
+        self.is_small = is_small
+        """Whether the sync covers only a few appended bytes, so that the journal could serve syncs like it."""
+        self.duration_s = 0.0
+        """How long the flusher's thread needed for this sync alone."""
         self.files = files
         self.small_files = small_files
         """The path and the new contents of each file that is replaced as a whole. Only the leader epochs are stored so."""
@@ -1732,7 +1815,7 @@ class SyncWork:
     def perform(self) -> None:
         """Make the disk calls. Blocks. Raises DiskError."""
         for file in self.files:
-            file.datasync()
+            self.log.changes.sync_segment(file)
         disk = self.log.disk
         if self.small_files:
             self.for_small_files(disk.write_atomic)
@@ -1753,4 +1836,4 @@ class SyncWork:
         if self.end_offset > self.log.synced_end:
             for file in self.files:
                 if file.path.endswith(LOG_SUFFIX):
-                    file.datasync()
+                    self.log.changes.sync_segment(file)

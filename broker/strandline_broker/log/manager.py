@@ -23,6 +23,7 @@ methods run on the event loop.
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import threading
@@ -50,6 +51,7 @@ from strandline_broker.log.checkpoints import (
 from strandline_broker.log.checksums import has_checksum
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, FileCache
+from strandline_broker.log.journal.ring_files import RingFiles
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
@@ -74,6 +76,7 @@ from strandline_broker.log.shared_sync import (
 from strandline_broker.log.small_files import LOCAL_START
 from strandline_broker.log.spares import Spares
 from strandline_broker.problems import Kind, Problems
+from strandline_broker.seams.disk import DiskError
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
@@ -174,6 +177,7 @@ class LogManager:
         self.retention_delay_ms: Callable[[Log], int] = lambda log: 0
         """Returns the time that does not count towards the age of a log's records. A full disk ignores it."""
         self.spares = Spares(disk, root)
+        self.rings = RingFiles(self._files, root)
         self.checkpoint_lock = threading.Lock()
         """Serializes the writes of the checkpoint files, and guards the two counters below."""
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
@@ -220,6 +224,7 @@ class LogManager:
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
         self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
         self.spares.remove_all()
+        self.rings.find(self._path(log_directory(*key)) for key in present)
         # A killed process may have left unsynced entries in any directory. With many logs, one sync of the whole file
         # system is faster than one sync per directory. That is avoided on the system disk, which several brokers may
         # share, as with `strandline dev`. It would also flush the logs of the brokers that are taking over, and stall
@@ -315,12 +320,13 @@ class LogManager:
         topic_id = self._read_topic_id(directory)
         if topic_id is not None:
             self._topic_ids[key] = topic_id  # first, so that a log that fails to open can be purged
+        replay = self.rings.replay(directory, names_synced=names_synced)
         log = Log.open(
             self._disk,
             directory,
             config,
             now_ms=self._clock.now_ms(),
-            clean=clean,
+            clean=clean and not replay.had_token,
             recovery_point=self._recovery_points.get(key, 0),
             start_offset=self._starts.get(key, 0),
             files=self._files,
@@ -328,6 +334,8 @@ class LogManager:
             high_watermark=self._high_watermarks.get(key, 0),
             names_synced=names_synced,
         )
+        if replay.loss is not None:
+            self._record_journal_loss(key, log, replay.loss)
         if log.recovery.lost_synced:
             self.lost.setdefault(key, log.recovery.recovery_point)
             self._high_watermarks.pop(key, None)  # an old copy may end with records that were never committed
@@ -340,6 +348,27 @@ class LogManager:
             log.spares = self.spares
         self.logs[key] = log
         return log
+
+    def _record_journal_loss(self, key: TopicPartition, log: Log, reason: str) -> None:
+        """Make a newly opened log count as lost, also at the next start, and then delete its token. Raises DiskError."""
+        logger.error(
+            "%s may lack acknowledged records, because %s. It will copy them from another replica; if no in-sync "
+            "replica is left, restore the whole volume or allow an unclean election",
+            log.directory,
+            reason,
+        )
+        log.recovery.note_unknown_loss(reason)
+        with self.checkpoint_lock:
+            self.lost[key] = log.recovery.recovery_point
+            open_points = {other_key: other.recovery_point for other_key, other in self.logs.copy().items()}
+            self.write_offsets(RECOVERY_POINTS, self._recovery_points | open_points)
+        self.rings.delete_tokens(log.directory)
+
+    def replay_journal(self, log: Log) -> None:
+        """See `log.RecoveryPointKeeper`."""
+        loss = self.rings.replay(log.directory).loss
+        if loss is not None:
+            raise DiskError(errno.EIO, f"{loss}; restart the broker, which then handles the log as lost")
 
     def _reconcile_cleaner_checkpoint(self, key: TopicPartition, log: Log) -> None:
         """Make a newly opened log count as dirty if it does not match the cleaner's checkpoint. Raises DiskError."""
@@ -428,13 +457,15 @@ class LogManager:
         if key is None:
             return None
         self._set_aside_inline(key)
+        name = log_directory(*key)
+        self.rings.replay(self._path(name))  # a failed log may have records that only the journal has
         # With a recovery point above zero, a start after the rename finds the loss.
         self.lost[key] = max(self._recovery_points.get(key, 0), 1)
         self.checkpoint().write()
-        name = log_directory(*key)
         topic, _ = parse_renamed_directory(name) or key
         target = renamed_directory(topic, partition, self._next_unique_id(), DIVERGED_DIR_SUFFIX)
         self._disk.rename(self._path(name), self._path(target))
+        self.rings.release(self._path(name))
         self._diverged[target] = topic_id
         self.missing.add(key)
         self._forget([key])
@@ -633,7 +664,9 @@ class LogManager:
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
         self._set_aside_inline(old)
-        self._disk.rename(self._path(log_directory(*old)), self._path(log_directory(*new)))
+        old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
+        self._disk.rename(old_path, new_path)
+        self.rings.note_renamed(old_path, new_path)
         self._names_dirty = self._checkpoints_stale = True
         self._topic_ids.pop(old, None)
         self._topic_ids[new] = topic_id
@@ -728,7 +761,8 @@ class LogManager:
             if log is not None:
                 log.abandon("deleted")
         renamed = {key: self._rename_to_delete(log_directory(*key)) for key in keys}
-        self._forget([key for key in keys if renamed[key]])
+        deleted_keys = [key for key in keys if renamed[key]]
+        self._forget(deleted_keys)
         names_to_remove = [name for name in renamed.values() if name]
         try:
             if names_to_remove:
@@ -737,6 +771,8 @@ class LogManager:
         except OSError as error:
             logger.error("cannot remove deleted logs until the next start: %s", error)
             return False
+        for key in deleted_keys:
+            self.rings.release(self._path(log_directory(*key)))
         for name in names_to_remove:
             self._remove_in_background(self._path(name))
         return len(names_to_remove) == len(renamed)
@@ -1001,6 +1037,12 @@ class LogManager:
             sync_together(self._disk, works)
         for work in works:
             work.log.finish_sync(work)
+        for log in logs:
+            try:
+                if not log.failed:
+                    log.revoke_token()
+            except OSError as error:
+                log.fail(f"close failed: {error}")
         clean = not any(log.failed for log in logs)
         for log in logs:
             # The work of a clean close is already done, so this only releases the files.

@@ -94,7 +94,7 @@ class RecoveryReport:
     recovery_point: int
     end_offset: int = 0
     segments_checked: int = 0
-    """The segment_index of segments whose batches were validated."""
+    """The number of segments whose batches were validated."""
     truncated_bytes: int = 0
     removed_segments: int = 0
     reason: str = ""
@@ -104,6 +104,11 @@ class RecoveryReport:
     def lost_synced(self) -> bool:
         """Whether the log ends below its recovery point, which means that synced data was lost."""
         return self.end_offset < self.recovery_point
+
+    def note_unknown_loss(self, reason: str) -> None:
+        """Record that synced data after the log end may be lost, although it is unknown how much."""
+        self.recovery_point = max(self.recovery_point, self.end_offset + 1)
+        self.reason = reason
 
 
 @dataclass(slots=True)

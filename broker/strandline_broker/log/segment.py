@@ -699,7 +699,7 @@ class Segment:
             try:
                 file.truncate(position)
                 # Otherwise a crash could bring back rejected batches among those that overwrite them.
-                file.datasync()
+                self._changes.sync_segment(file)
             except OSError as error:
                 raise TornAppend(
                     f"{self.path}: cannot truncate a failed append to position {position}: {error}"
@@ -790,7 +790,8 @@ class Segment:
     def patch(self, damaged: DamagedRange, batches: bytes) -> None:
         """Add a step that overwrites a damaged range with verified batches of the same size. Raises DiskError.
 
-        The range counts as damaged until the step is done. A crash during the step changes no other byte.
+        The range counts as damaged until the step is done. A crash during the step changes no other byte. Call this
+        through `Log.patch`.
         """
         assert damaged in self.damage
         assert len(batches) == damaged.end - damaged.start
@@ -798,7 +799,7 @@ class Segment:
 
         def write() -> None:
             file.pwrite(batches, damaged.start)
-            file.datasync()
+            self._changes.sync_segment(file)
 
         def done() -> None:
             self.damage = tuple(other for other in self.damage if other != damaged)

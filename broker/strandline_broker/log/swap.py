@@ -199,6 +199,7 @@ class SegmentSwap:
         oldest, *later = new
         self._pending = new
         try:
+            log.revoke_token()
             if later:
                 # The rename of the oldest segment decides for all, so the others must be durable before it.
                 self._sync_names()

@@ -501,6 +501,18 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.flusher.groups,
     ),
     _Row(
+        "strandline_journal_syncs",
+        _COUNTER,
+        "Syncs of logs that the journal has served.",
+        lambda broker: broker.flusher.journaled_syncs,
+    ),
+    _Row(
+        "strandline_journal_writes",
+        _COUNTER,
+        "Writes to the journal, each of which serves a group of logs.",
+        lambda broker: broker.flusher.journal_groups,
+    ),
+    _Row(
         "strandline_replication_followed_partitions",
         _GAUGE,
         "Partitions for which this broker is a follower.",

@@ -374,7 +374,7 @@ class Repairs(DamageWatcher):
         """Write good batches over a damaged range, and update what was derived from the damaged bytes."""
         if not _is_current(log, segment, damaged):
             return
-        segment.patch(damaged, batches)
+        log.patch(segment, damaged, batches)
         await log.wait_for_changes()
         self.repaired(log, f"{damaged.records} from {source}")
         # A replay may have skipped the range or read its damaged header, and the indexes may lack its batches.

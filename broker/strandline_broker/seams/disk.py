@@ -95,6 +95,10 @@ class File(ReadableFile, Protocol):
         """Overwrite bytes in place (index files, preallocated headers)."""
         ...
 
+    def pwrite_durably(self, data: bytes, offset: int) -> None:
+        """Overwrite existing bytes, and make at least those durable. Blocks. Raises DiskError."""
+        ...
+
     def truncate(self, length: int) -> None:
         """Truncate the file to `length` bytes. The change is durable after `datasync`."""
         ...

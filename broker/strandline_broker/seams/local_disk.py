@@ -207,6 +207,16 @@ class LocalFile(File):
         finally:
             self._size = max(self._size, offset)
 
+    def pwrite_durably(self, data: bytes, offset: int) -> None:
+        """See `disk.File.pwrite_durably`."""
+        try:
+            is_done = system.write_synced(self._fd, data, offset)
+        except OSError as error:
+            raise _disk_error(error, self.path) from error
+        if not is_done:
+            self.pwrite(data, offset)
+            self.datasync()
+
     def truncate(self, length: int) -> None:
         """Truncate to `length` bytes, which also frees preallocated blocks beyond that length."""
         try:

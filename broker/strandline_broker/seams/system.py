@@ -152,6 +152,26 @@ def occupy_space(path: Path, size: int) -> None:
             file.write(bytes(size))
 
 
+SYNC_FLUSHES_DRIVE: Final = hasattr(fcntl, "F_FULLFSYNC")
+"""Whether every sync empties the drive's whole cache, as on macOS, so that parallel syncs only wait for each other."""
+_RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
+
+
+def write_synced(fd: int, data: bytes, offset: int) -> bool:
+    """Write and sync with one call, which saves a wait for the GIL. Blocks. Raises OSError.
+
+    Returns False if the system cannot do that, or has written only a part. The caller must then write and sync.
+    """
+    if not _RWF_DSYNC:
+        return False
+    try:
+        return os.pwritev(fd, [data], offset, _RWF_DSYNC) == len(data)
+    except OSError as error:
+        if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP):
+            return False
+        raise
+
+
 def sync_file_system(fd: int) -> None:
     """Make everything on the file system of `fd` durable. Blocks. Raises OSError."""
     if _syncfs is None:

@@ -64,6 +64,7 @@ from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.full_disk import free_full_disk
+from strandline_broker.server.journal_keeper import JournalKeeper
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.problem_watch import ProblemWatch
@@ -318,6 +319,7 @@ class Broker:
             # Lets the supervisor identify which incarnation has exited.
             await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
         self.tasks.keep(self._spare_supply.run)
+        self._start_journal_keeper()
         await self._open_inter_broker()
         self._create_replication()
         has_saved_state = self._volume.load_view(self.view)
@@ -366,6 +368,22 @@ class Broker:
             await wait_unless_needed(prepare(), self.view, self.replication.is_awaited)
         await self._registration.keeper.set_state(BrokerPhase.RUNNING)
         self.ready = True
+
+    def _start_journal_keeper(self) -> None:
+        """Start the task early, because a broker also serves from its saved state while the store is unavailable."""
+        self._journal_keeper = JournalKeeper(
+            self.config,
+            disk=self._disk,
+            volume=self._volume,
+            logs=self.logs,
+            flusher=self.flusher,
+            storage=self.storage,
+            view=self.view,
+            clock=self.clock,
+            rng=self.rng,
+            run_blocking=self.disk_threads.run,
+        )
+        self.tasks.keep(self._journal_keeper.run)
 
     def _create_guard(self) -> None:
         """Create the guard that detects a volume or a store that was restored from a backup (`rollback.stamp`)."""
@@ -832,6 +850,7 @@ class Broker:
         await self.log_failures.before_stop()
         await self.disk_threads.wait_for_openings_and_closings()
         clean = await self._close_logs()
+        await self._journal_keeper.stop()
         if clean and self.replicas.may_be_resumed:
             await self.disk_threads.run(self._volume.mark_clean_stop)
         await self._registration.release(self._stamp)

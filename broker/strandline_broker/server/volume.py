@@ -13,7 +13,7 @@ cluster must not assume that such a broker still has the records that it once ac
 
 | file | content |
 |---|---|
-| `meta.json` | the identity and the log generation, as one JSON object with `version` 1; replaced atomically |
+| `meta.json` | the identity and the log generation, as one JSON object; replaced atomically |
 | `clean-stop.json` | the incarnation that stopped cleanly; written at its stop, and removed by the next start |
 | `cluster-state.json` | the last cluster state, so that the broker can start while the cluster store is unavailable |
 
@@ -66,6 +66,8 @@ logger = logging.getLogger(__name__)
 _MAX_EXIT_REASON_BYTES = 1000
 META_FILE = "meta.json"
 VERSION = 1
+VERSION_WITH_JOURNAL = 2
+"""The same fields. Brokers that cannot replay a journal reject this version."""
 
 STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
@@ -234,6 +236,15 @@ class Volume:
         self.identity = replace(self.identity, stamp=stamp)
         self.save_again()
 
+    def record_journal(self, *, exists: bool) -> None:
+        """Record whether the volume may have a journal, which keeps older brokers from opening it. Raises DiskError."""
+        self.identity = replace(self.identity, has_journal=exists)
+        try:
+            self.save_again()
+        except OSError:
+            self.identity = replace(self.identity, has_journal=True)  # the file may have either version
+            raise
+
     def disown_history(self, rng: random.Random) -> None:
         """Handle the discovery, after the start, that the volume is an older copy. Raises DiskError.
 
@@ -384,6 +395,8 @@ class Identity:
 
     It is 0 on a new volume, and after an earlier version of the broker has run.
     """
+    has_journal: bool = False
+    """Whether the volume may have a ring. The file's `version` stores this."""
 
     @property
     def bucket_location(self) -> BucketLocation | None:
@@ -424,9 +437,9 @@ class Identity:
 
     def save(self, disk: Disk) -> None:
         """Write `meta.json` durably. Raises DiskError."""
-        disk.write_atomic(
-            META_FILE, with_checksum(json.dumps({"version": VERSION, **asdict(self)}, indent=1).encode())
-        )
+        fields = {"version": VERSION_WITH_JOURNAL if self.has_journal else VERSION, **asdict(self)}
+        del fields["has_journal"]
+        disk.write_atomic(META_FILE, with_checksum(json.dumps(fields, indent=1).encode()))
 
     def after_start(self, rng: random.Random, *, boot_id: str, clean: bool, replicated: bool) -> Identity:
         """Return the identity for this start, with a new generation if acknowledged bytes may be gone.
@@ -450,9 +463,10 @@ def load(disk: Disk) -> Identity | None:
     """Return the identity in `meta.json`, or None if the file is missing. Raises IdentityError if it is invalid."""
     try:
         data = json.loads(verified(disk.read_bytes(META_FILE)))
-        if data["version"] != VERSION:
+        if data["version"] not in (VERSION, VERSION_WITH_JOURNAL):
             raise IdentityError(
-                f"{META_FILE} has version {data['version']}, but this broker supports {VERSION}"
+                f"{META_FILE} has version {data['version']}, but this broker supports {VERSION} and "
+                f"{VERSION_WITH_JOURNAL}; start the newer broker that last used this volume"
             )
         return Identity(
             cluster_id=str(data["cluster_id"]),
@@ -464,6 +478,7 @@ def load(disk: Disk) -> Identity | None:
             bucket=data.get("bucket"),
             endpoint_url=data.get("endpoint_url"),
             stamp=int(data.get("stamp", 0)),
+            has_journal=data["version"] == VERSION_WITH_JOURNAL,
         )
     except FileNotFoundError:
         return None

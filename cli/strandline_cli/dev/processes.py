@@ -63,6 +63,8 @@ DEV_DEFAULTS = {
 # A broker normally slows and then rejects producers when its disk fills up, so that uploads to the bucket can free
 # space. Here the disk is shared with other programs and usually with the bucket, so uploads would not help.
 NO_DISK_PRESSURE = ("tiering_disk_throttle_percent=100", "tiering_disk_refuse_percent=100")
+# A development cluster writes little, and all its brokers share one disk.
+_SMALL_JOURNAL = f"journal_bytes={16 << 20}"
 # Settings that `--config` must not override, with the option that controls each.
 RESERVED_SETTINGS = {
     "broker_id": "--brokers",
@@ -188,6 +190,8 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
         "tiering_force_bucket=true",
         *NO_DISK_PRESSURE,
     ]
+    if given_setting(options.assignments, "journal_bytes") is None:
+        assignments.append(_SMALL_JOURNAL)
     if options.endpoint_url:
         assignments.append(f"tiering_endpoint_url={options.endpoint_url}")
     if options.racks:

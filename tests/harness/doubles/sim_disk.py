@@ -390,6 +390,11 @@ class SimFile:
         inode.write(offset, bytes(data))
         self._size = max(self._size, offset + len(data))
 
+    def pwrite_durably(self, data: bytes, offset: int) -> None:
+        """Overwrite and sync in two steps, so that a crash can tear the write."""
+        self.pwrite(data, offset)
+        self.datasync()
+
     def truncate(self, length: int) -> None:
         """Truncate the file to `length` bytes, or extend it with zeros."""
         self._use("truncate").truncate(length)

@@ -1,0 +1,196 @@
+"""Decides when a broker has a journal, and does its periodic work (design section 6.12).
+
+    no ring ──many slow syncs──▶ in use ──blocked, not allowed, or the broker stops──▶ retired ──no token──▶ deleted
+
+Without a ring, every log is synced directly, which is slower but just as safe. Nothing therefore waits for this module.
+
+An older broker would ignore a ring and so lose records. `meta.json` has a version that such a broker rejects, from before
+a ring is created until the last ring is deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
+
+from strandline_broker.log.journal.layout import MIN_RING_BYTES, ring_name
+from strandline_broker.problems import Kind
+from strandline_cluster.formats import FORMAT_9
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Awaitable, Callable
+
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.log.flusher import Flusher
+    from strandline_broker.log.journal.ring import Ring
+    from strandline_broker.log.journal.tokens import Journal
+    from strandline_broker.log.manager import LogManager
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.disk import Disk
+    from strandline_broker.server.disk_health import DiskHealthWatch
+    from strandline_broker.server.volume import Volume
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+SLOW_SYNCS_FOR_RING: Final = 1000
+_CHEAP_RING_BYTES: Final = 1 << 20
+"""With a `journal_bytes` up to this, the ring is created without waiting for slow syncs."""
+_MAX_VOLUME_PERCENT: Final = 2
+_FREE_SPACE_FACTOR: Final = 4
+_MAX_RINGS: Final = 2
+_BUSY_INTERVAL_S: Final = 0.1
+_IDLE_INTERVAL_S: Final = 1.0
+_REVIEW_INTERVAL_S: Final = 10.0
+"""The interval between searches for idle tokens and problems, and between attempts after a failure."""
+_REVIEWS_BEFORE_REPORT: Final = 6
+
+
+class JournalKeeper:
+    """Gives the flusher its journal. `run_blocking` runs a job in the disk thread."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        *,
+        disk: Disk,
+        volume: Volume,
+        logs: LogManager,
+        flusher: Flusher,
+        storage: DiskHealthWatch,
+        view: ClusterView,
+        clock: Clock,
+        rng: random.Random,
+        run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
+    ) -> None:
+        self._max_bytes = config.journal_bytes if config.flush == "Fsync" else 0
+        self._disk = disk
+        self._volume = volume
+        self._rings = logs.rings
+        self._problems = logs.problems
+        self._flusher = flusher
+        self._storage = storage
+        self._view = view
+        self._clock = clock
+        self._rng = rng
+        self._run_blocking = run_blocking
+        self._reviewed_s = clock.monotonic()
+        self._reviewed_overflows = 0
+        # Why a ring could not be created or deleted since the last review. No further attempt precedes the next review.
+        self._failure: str | None = None
+        self._bad_reviews = 0
+
+    async def run(self) -> None:
+        """Keep the journal until cancelled."""
+        while True:
+            self._advance_journal()
+            if self._clock.monotonic() - self._reviewed_s >= _REVIEW_INTERVAL_S:
+                self._review()
+            if self._failure is None:
+                await self._update_files()
+            journal = self._flusher.journal
+            is_busy = journal is not None and journal.has_unsettled_entries
+            await asyncio.sleep(_BUSY_INTERVAL_S if is_busy else _IDLE_INTERVAL_S)
+
+    async def stop(self) -> None:
+        """Delete the rings after the logs were closed. A ring that a failed log needs stays for the next start."""
+        self._flusher.retire_journal()
+        try:
+            await self._run_blocking(self._delete_at_stop)
+        except OSError as error:
+            logger.warning("cannot delete the journal until the next start: %s", error)
+
+    def _delete_at_stop(self) -> None:
+        # The cancellation of `run` may have left a ring that the flusher never got.
+        self._rings.retire_all()
+        self._delete_unused()
+
+    @property
+    def _is_allowed(self) -> bool:
+        return self._max_bytes > 0 and self._view.format_version >= FORMAT_9
+
+    @property
+    def _needs_ring(self) -> bool:
+        if self._flusher.journal is not None or not self._storage.health.writable:
+            return False
+        is_volume_slow = self._flusher.latency.high_streak >= SLOW_SYNCS_FOR_RING
+        return (is_volume_slow or self._max_bytes <= _CHEAP_RING_BYTES) and self._is_allowed
+
+    def _advance_journal(self) -> None:
+        journal = self._flusher.journal
+        if journal is None:
+            return
+        if journal.is_blocked or not self._is_allowed:
+            self._flusher.retire_journal()
+        else:
+            journal.advance(self._clock.monotonic())
+
+    # -- files -------------------------------------------------------------------------------------------------
+
+    async def _update_files(self) -> None:
+        try:
+            if self._rings.unused_ids or self._volume.identity.has_journal != bool(self._rings.ids):
+                await self._run_blocking(self._delete_unused)
+            if self._needs_ring:
+                await self._start_journal()
+        except OSError as error:
+            self._failure = f"the journal cannot be set up: {error.strerror or error}"
+            if not self._bad_reviews:
+                logger.warning("%s", self._failure)
+
+    def _delete_unused(self) -> None:
+        self._rings.delete_unused()
+        has_journal = bool(self._rings.ids)
+        if has_journal != self._volume.identity.has_journal:
+            self._volume.record_journal(exists=has_journal)
+
+    async def _start_journal(self) -> None:
+        """Create a ring in many small jobs, so that the disk thread's other jobs do not wait for it."""
+        ring = cast("Ring", await self._run_blocking(partial(self._create_ring, self._rng.getrandbits(64))))
+        while not ring.is_filled:
+            await self._run_blocking(ring.fill)
+        activate = partial(self._rings.activate, ring, self._clock.monotonic())
+        self._flusher.use_journal(cast("Journal", await self._run_blocking(activate)))
+        self._reviewed_overflows = 0
+        logger.info("small appends are now synced through %s", ring_name(ring.id))
+
+    def _create_ring(self, ring_id: int) -> Ring:
+        # Neither error is ENOSPC, which would make the disk count as full.
+        if len(self._rings.ids) >= _MAX_RINGS:
+            raise OSError(errno.EAGAIN, "offline logs still need its earlier files")
+        volume_limit_bytes = self._disk.total_bytes() * _MAX_VOLUME_PERCENT // 100
+        size_bytes = max(MIN_RING_BYTES, min(self._max_bytes, volume_limit_bytes))
+        if self._disk.free_bytes() < _FREE_SPACE_FACTOR * size_bytes:
+            raise OSError(
+                errno.EAGAIN, f"it needs {_FREE_SPACE_FACTOR * size_bytes} free bytes on the volume"
+            )
+        self._volume.record_journal(exists=True)
+        return self._rings.create(ring_id, size_bytes)
+
+    # -- reviews -----------------------------------------------------------------------------------------------
+
+    def _review(self) -> None:
+        self._reviewed_s = self._clock.monotonic()
+        for error in self._rings.replay_errors:
+            self._storage.out_of_space(error)  # this releases the space reserve for the replay's next attempt
+        cause, self._failure = self._failure, None
+        journal = self._flusher.journal
+        if journal is not None:
+            journal.revoke_idle()
+            if journal.overflows > self._reviewed_overflows:
+                cause = "the journal keeps filling up"
+            self._reviewed_overflows = journal.overflows
+        self._report(cause)
+
+    def _report(self, cause: str | None) -> None:
+        if cause is None:
+            self._bad_reviews = 0
+            self._problems.clear(Kind.JOURNAL_UNAVAILABLE)
+            return
+        self._bad_reviews += 1
+        if self._bad_reviews >= _REVIEWS_BEFORE_REPORT:
+            self._problems.report(Kind.JOURNAL_UNAVAILABLE, f"writes are slower, because {cause}")

@@ -1,0 +1,157 @@
+"""When brokers create, replace and delete their journal, and what a power failure leaves of journaled records."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+
+import pytest
+from tests.harness.in_process import run, until
+from tests.harness.log.journal_bench import rings_on, tokens_on, without_unsynced_bytes
+from tests.harness.source_mutant import mutate
+from tests.harness.trio import TOPIC, trio
+
+from strandline_broker.problems import Kind
+from strandline_broker.server import registration
+from strandline_broker.server.journal_keeper import SLOW_SYNCS_FOR_RING
+from strandline_broker.server.volume import META_FILE, Volume
+from strandline_cluster.formats import FORMAT_8
+
+TINY_RING = {"journal_bytes": "131072"}
+VALUES = [b"%d" % number for number in range(8)]
+
+
+def meta_version(disk):
+    return json.loads(disk.read_bytes(META_FILE))["version"]
+
+
+async def write_journaled(three):
+    await three.made.create_topic(TOPIC, replicas=3, config={"min.insync.replicas": "2"})
+    await three.in_sync(3)
+    await until(lambda: all(broker.flusher.journal for broker in three.brokers.values()))
+    assert await three.write(*VALUES) == [0] * len(VALUES)
+    assert all(broker.flusher.journaled_syncs for broker in three.brokers.values())
+
+
+async def cut_power(three, broker_id):
+    await three.crash(broker_id)
+    disks = three.made.machines.disks
+    disks[broker_id] = without_unsynced_bytes(disks[broker_id])
+    return disks[broker_id]
+
+
+@pytest.mark.parametrize("settings", [{}, {"flush": "Replicated"}, {"journal_bytes": "0"}], ids=str)
+def test_records_survive_a_power_failure_of_all_brokers_whatever_their_next_settings(tmp_path, settings):
+    async def scenario():
+        async with trio(tmp_path, **TINY_RING) as three:
+            await write_journaled(three)
+            disks = [await cut_power(three, broker_id) for broker_id in range(3)]
+            (old_ring,) = rings_on(disks[0])
+            await asyncio.gather(*(three.start(broker_id, **settings) for broker_id in range(3)))
+            leader = await three.in_sync(3)
+            await asyncio.sleep(3)
+            assert await three.read(leader) == VALUES
+            assert old_ring not in rings_on(disks[0])
+            assert meta_version(disks[0]) == (1 if settings else 2)
+
+    run(scenario())
+
+
+def test_a_replica_without_its_ring_copies_the_records_again(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, **TINY_RING) as three:
+            await write_journaled(three)
+            own_ref = three.leader().own_ref
+            disk = await cut_power(three, own_ref.broker_id)
+            disk.remove(rings_on(disk)[0])
+            broker = await three.start(own_ref.broker_id)
+            await until(lambda: set(three.log_ends().values()) == {len(VALUES)})
+            assert await three.read(await three.in_sync(3)) == VALUES
+            assert broker.own_ref == own_ref
+
+    run(scenario())
+
+
+async def check_version_of_meta_json(tmp_path):
+    async with trio(tmp_path, **TINY_RING) as three:
+        await write_journaled(three)
+        broker, disk = three.brokers[0], three.made.disk(0)
+        await broker._save_stamp(broker._volume.identity.stamp)
+        assert meta_version(disk) == 2, "an older broker would ignore the ring"
+        await three.stop(0)
+        assert (meta_version(disk), rings_on(disk), tokens_on(disk)) == (1, [], [])
+
+
+def test_older_brokers_are_locked_out_until_a_clean_stop(tmp_path):
+    run(check_version_of_meta_json(tmp_path))
+
+
+def test_a_stamp_that_writes_version_1_is_noticed(tmp_path, monkeypatch):
+    mutate(monkeypatch, Volume, "save_stamp", "stamp=stamp", "stamp=stamp, has_journal=False")
+    with pytest.raises(AssertionError, match="would ignore the ring"):
+        run(check_version_of_meta_json(tmp_path))
+
+
+def test_one_older_broker_retires_all_journals(tmp_path, monkeypatch):
+    async def scenario():
+        async with trio(tmp_path, **TINY_RING) as three:
+            await write_journaled(three)
+            await three.stop(0)
+            monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_8)
+            await three.start(0)
+            await asyncio.sleep(5)
+            for disk in three.made.machines.disks.values():
+                assert (meta_version(disk), rings_on(disk), tokens_on(disk)) == (1, [], [])
+
+    run(scenario())
+
+
+def test_only_a_slow_volume_gets_a_ring_and_a_lack_of_space_is_reported(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            broker, disk = three.brokers[0], three.made.disk(0)
+            await asyncio.sleep(3)
+            assert not rings_on(disk)
+            disk.capacity = int(1.05 * (disk.capacity - disk.free_bytes()))
+            for _ in range(2 * SLOW_SYNCS_FOR_RING):
+                broker.flusher.latency.record(0.001)
+            await asyncio.sleep(75)
+            (problem,) = broker.problems
+            assert problem.kind is Kind.JOURNAL_UNAVAILABLE
+            assert "free bytes" in problem.cause
+
+            disk.capacity = 50 << 20
+            await asyncio.sleep(25)
+            assert [disk.open(name).size() for name in rings_on(disk)] == [1 << 20]
+            assert not list(broker.problems)
+
+    run(scenario())
+
+
+def test_a_ring_that_keeps_filling_up_is_reported(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, journal_bytes="16384") as three:
+            await write_journaled(three)
+            for _ in range(15):
+                assert await three.write(bytes(20_000)) == [0]
+                await asyncio.sleep(5)
+            (problem,) = three.leader().problems
+            assert "keeps filling up" in problem.cause
+
+    run(scenario())
+
+
+def test_a_failed_write_replaces_the_ring_and_fails_no_client(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, **TINY_RING) as three:
+            await write_journaled(three)
+            disk = three.made.disk(0)
+            (old_ring,) = rings_on(disk)
+            disk.fail_next("pwrite", errno.EIO, path_part=old_ring)
+            assert await three.write(b"a", b"b") == [0, 0]
+            await asyncio.sleep(3)
+            (new_ring,) = rings_on(disk)
+            assert new_ring != old_ring
+
+    run(scenario())
