@@ -21,6 +21,11 @@ else
 $(error COMPILED is "$(COMPILED)"; set it to 1 or 0)
 endif
 
+# pip installs the versions in this file, and builds with them. With an empty value, a new .venv gets the newest versions.
+CONSTRAINTS ?= constraints.txt
+# Old versions of pip apply the first variable to builds too, and new ones need the second.
+PINNED = $(if $(CONSTRAINTS),PIP_CONSTRAINT=$(CONSTRAINTS) PIP_BUILD_CONSTRAINT=$(CONSTRAINTS))
+
 # Many container images set this variable. Every broker that a test starts would then recompile its source.
 unexport PYTHONDONTWRITEBYTECODE
 # .venv is an editable install, which cannot be compiled.
@@ -41,7 +46,7 @@ define install
 	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("Some dependencies lack wheels for this Python; if pip fails, set PYTHON=python3.14")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
-	@{ $(VENV)/bin/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
+	@{ $(PINNED) $(VENV)/bin/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
 	    Collecting\ *) printf '%s ' "$${name%%[!A-Za-z0-9._-]*}" ;; \
 	    "Installing collected") printf '\nunpacking all of them\n' ;; \
@@ -53,10 +58,10 @@ endef
 # The installation compiles the record scanner if it can, so it is repeated when the scanner changes.
 SCANNER := $(wildcard broker/strandline_broker/wire/scanner_source.p* broker/strandline_broker/compiled/build.py)
 
-$(PRODUCT): pyproject.toml $(SCANNER)
+$(PRODUCT): pyproject.toml $(CONSTRAINTS) $(SCANNER)
 	$(call install)
 
-$(TOOLS): pyproject.toml $(SCANNER)
+$(TOOLS): pyproject.toml $(CONSTRAINTS) $(SCANNER)
 	$(call install,[dev])
 
 PACKAGED := $(shell find pyproject.toml $(wildcard hatch_build.py library cli operator broker cluster tiered crds) \
@@ -66,7 +71,7 @@ PACKAGED := $(shell find pyproject.toml $(wildcard hatch_build.py library cli op
 $(COMPILED_VENV)/.product: $(PACKAGED)
 	@echo 'compiling Strandline into $(COMPILED_VENV); this takes several minutes'
 	@$(if $(wildcard $(TOOLS) $(PRODUCT)),$(VENV)/bin/python,$(PYTHON)) -m venv --clear $(COMPILED_VENV)
-	@STRANDLINE_COMPILE=1 $(COMPILED_VENV)/bin/pip install --quiet --disable-pip-version-check --no-deps .
+	@STRANDLINE_COMPILE=1 $(PINNED) $(COMPILED_VENV)/bin/pip install --quiet --disable-pip-version-check --no-deps .
 	@$(COMPILED_VENV)/bin/pip uninstall --quiet --quiet --yes pip setuptools
 	@touch $@
 
@@ -181,9 +186,10 @@ image-iceberg: ## build the image of the Tables' writers, named like IMAGE with 
 LOCK = uv pip compile pyproject.toml --quiet --python-version 3.13 --python-platform linux --only-binary :all: \
   --generate-hashes --custom-compile-command 'make lock' $(OPTIONS)
 .PHONY: lock
-lock: ## pin the images' dependencies in requirements*.lock; OPTIONS=--upgrade takes the newest versions [uv]
+lock: ## pin .venv in constraints.txt, and the images in requirements*.lock; OPTIONS=--upgrade takes the newest versions [uv]
 	$(LOCK) --output-file requirements.lock
 	$(LOCK) --extra iceberg --output-file requirements-iceberg.lock
+	PYTHON=$(PYTHON) bash .ci/constraints $(OPTIONS)
 
 .PHONY: site
 site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its links
@@ -218,7 +224,7 @@ test-package: $(STAMP) ## build a wheel, and run its commands with the newest an
 
 .PHONY: test-browser
 test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
-	@$(VENV)/bin/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
+	@$(PINNED) $(VENV)/bin/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
 	$(BIN)/python -m pytest tests/browser -m browser
 
 ##@ Tests with other programs

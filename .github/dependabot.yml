@@ -1,8 +1,9 @@
-# requirements.lock has no name that Dependabot recognizes. .github/workflows/lock.yaml updates it.
+# .github/workflows/lock.yaml updates the generated files, requirements*.lock and constraints.txt.
 version: 2
 updates:
   - package-ecosystem: pip
     directory: /
+    exclude-paths: [constraints.txt]
     versioning-strategy: increase-if-necessary
     schedule:
       interval: weekly

@@ -1,4 +1,4 @@
-# Proposes the newest versions of the image's dependencies once a week.
+# Proposes the newest versions of the dependencies and tools once a week.
 # It needs the repository setting "Allow GitHub Actions to create and approve pull requests".
 name: lock
 on:
@@ -22,7 +22,7 @@ jobs:
       - uses: peter-evans/create-pull-request@v7
         with:
           branch: update-lock
-          add-paths: requirements*.lock
-          commit-message: Update the image's dependencies
-          title: Update the image's dependencies
+          add-paths: requirements*.lock,constraints.txt
+          commit-message: Update the pinned dependencies
+          title: Update the pinned dependencies
           body: A pull request that a workflow opens starts no checks. Close and reopen it to run them.

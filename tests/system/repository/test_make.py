@@ -19,6 +19,7 @@ cp pip strandline .venv/bin/
 PIP = """\
 #!/bin/sh
 echo "$@" >> asked
+echo "$PIP_CONSTRAINT" "$PIP_BUILD_CONSTRAINT" > pinned
 echo '  Installing build dependencies: started'
 echo 'Collecting orjson>=3.10 (from strandline==0.1.0)'
 echo '  Downloading orjson.whl (130 kB)'
@@ -33,6 +34,7 @@ pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="needs make
 def clone(tmp_path: Path) -> Path:
     shutil.copy(ROOT / "Makefile", tmp_path)
     (tmp_path / "pyproject.toml").touch()
+    (tmp_path / "constraints.txt").touch()
     for name, text in (("python", PYTHON), ("pip", PIP), ("strandline", '#!/bin/sh\necho "strandline $*"\n')):
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o755)
@@ -61,6 +63,17 @@ def test_running_needs_no_tools_for_tests_and_takes_options(clone: Path) -> None
     assert make(clone, "run").stdout == "strandline dev --manifests examples\n"
     assert make(clone, "setup").returncode == 0
     assert "[dev]" in (clone / "asked").read_text()
+
+
+@pytest.mark.parametrize("target", ["run", "setup"])
+def test_the_installation_and_its_build_are_pinned(clone: Path, target: str) -> None:
+    make(clone, target)
+    assert (clone / "pinned").read_text().split() == ["constraints.txt", "constraints.txt"]
+
+
+def test_the_nightly_job_can_take_the_newest_versions(clone: Path) -> None:
+    make(clone, "setup", "CONSTRAINTS=")
+    assert (clone / "pinned").read_text().split() == []
 
 
 def test_a_failed_installation_starts_nothing_and_is_tried_again(clone: Path) -> None:

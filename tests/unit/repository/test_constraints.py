@@ -1,0 +1,51 @@
+"""constraints.txt pins everything that pyproject.toml names, on each supported platform."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[3]
+PLATFORMS = [("linux", "x86_64"), ("linux", "aarch64"), ("darwin", "x86_64"), ("darwin", "arm64")]
+
+
+@pytest.fixture(scope="module")
+def pins():
+    """The file's lines. An option, such as the address of an index, fails to parse."""
+    lines = (ROOT / "constraints.txt").read_text().splitlines()
+    return [Requirement(line) for line in lines if not line.startswith("#")]
+
+
+@pytest.fixture(scope="module")
+def declared():
+    pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    lines = [
+        *pyproject["build-system"]["requires"],
+        pyproject["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["mypyc"],
+        *pyproject["project"]["dependencies"],
+    ]
+    for extra in pyproject["project"]["optional-dependencies"].values():
+        lines += extra
+    return [Requirement(line) for line in lines if not line.startswith("strandline[")]
+
+
+def applicable(requirements, environment):
+    return [entry for entry in requirements if entry.marker is None or entry.marker.evaluate(environment)]
+
+
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
+@pytest.mark.parametrize(("system", "machine"), PLATFORMS)
+def test_every_dependency_has_a_pin_in_its_range(pins, declared, python, system, machine):
+    environment = {
+        "python_version": python,
+        "python_full_version": f"{python}.0",
+        "sys_platform": system,
+        "platform_machine": machine,
+    }
+    versions = {pin.name: str(pin.specifier).removeprefix("==") for pin in applicable(pins, environment)}
+    for requirement in applicable(declared, environment):
+        version = versions.get(canonicalize_name(requirement.name))
+        assert version is not None, f"{requirement} is not pinned; run `make lock`"
+        assert version in requirement.specifier, f"{requirement} is pinned to {version}; run `make lock`"
