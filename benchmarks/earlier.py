@@ -6,6 +6,7 @@ imports, which is either the working tree or a compiled wheel.
 
 from __future__ import annotations
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -88,6 +89,14 @@ def compile_scanner(tree: Path) -> None:
         script = _scanner_build_script(tree)
         assert script is not None, "every tree with a scanner has a build script"
         subprocess.run([sys.executable, "-P", script], check=True)
+
+
+def parse_build(text: str) -> Path:
+    """Return the virtual environment that an option names. Unlike a commit, it can have the compiled form."""
+    directory = Path(text).absolute()
+    if not (directory / "bin" / "strandline").exists():
+        raise argparse.ArgumentTypeError(f"{text} has no bin/strandline; name a clone's .cache/compiled")
+    return directory
 
 
 def running_from(tree: Path | None) -> AbstractContextManager[object]:

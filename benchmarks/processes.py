@@ -146,6 +146,15 @@ def state(pid: int) -> str | None:
     return stat.state if stat else None
 
 
+def has_exited(pid: int) -> bool:
+    """Return whether all threads of a process have exited, even if its parent has not reaped it yet."""
+    try:
+        threads = list((_PROC / str(pid) / "task").iterdir())
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return len(threads) <= 1 and state(pid) in (None, "Z")
+
+
 def written_bytes(pid: int) -> int:
     """Return the bytes that a process has written to files on disks, including those still in the page cache."""
     return int((_PROC / str(pid) / "io").read_text().partition("\nwrite_bytes:")[2].split()[0])

@@ -94,7 +94,7 @@ def main(arguments: Sequence[str]) -> None:
         if _KAFKA not in options.without:
             shared.append(stack.enter_context(_warm_kafka(Workspace(root / _KAFKA, options.quick))))
         if options.wait_for:
-            _wait_for_file(options.wait_for)
+            wait_for_file(options.wait_for)
         if _UNCOMPILED not in options.without:
             earlier.compile_scanner(REPOSITORY)
             trees[_UNCOMPILED] = REPOSITORY
@@ -272,7 +272,8 @@ def _clients(subjects: Sequence[_Subject], topic: str, shape: Shape, directory: 
         topics.delete(subject.cluster, topic)
 
 
-def _wait_for_file(path: Path) -> None:
+def wait_for_file(path: Path) -> None:
+    """Wait until the user creates a file, to report that the machine is idle."""
     print(f"waiting for {path}", flush=True)
     for _ in range(_MAX_WAIT_S):
         if path.exists():

@@ -235,8 +235,13 @@ class Strandline(Broker):
         self._data = directory / "data"
         self.store_file = self._data / "cluster.db"
 
+    @property
+    def http_port(self) -> int:
+        """The port of the metrics of broker 0."""
+        return self.port + 1000
+
     def prepare(self) -> None:
-        """Choose the ports (HTTP is 1,000 above Kafka's)."""
+        """Choose the ports."""
         self.port = reserve_ports(self.brokers, http=True)
 
     def _command(self) -> list[str]:

@@ -14,7 +14,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from errno import ENODEV, ENOSYS
 from functools import partial
 from pathlib import Path
@@ -42,6 +42,19 @@ _ATTRIBUTES = struct.Struct("<Q8x3Q36x2I20x")  # validity in seconds, inode, siz
 _REPLY_HEADER = struct.Struct("<IiQ")  # length, negated errno, request id
 
 
+class _Options(NamedTuple):
+    mkfs: tuple[str, ...]
+    mount: str
+
+
+FILE_SYSTEMS = {
+    # A completed write is durable, as on a cloud volume, so ext4 needs no barriers.
+    "ext4": _Options(("-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1"), "nobarrier,noinit_itable"),
+    # A copy of an image has the UUID of its original.
+    "xfs": _Options(("-K",), "nouuid"),
+}
+
+
 class _DelayedReply(NamedTuple):
     due_at: float
     request_id: int
@@ -51,18 +64,29 @@ class _DelayedReply(NamedTuple):
 class Device(Shared):
     """The simulated device, which is slow while `is_started` is set. It counts merged requests, as a cloud does."""
 
-    _fields_ = (("reads", ctypes.c_uint64), ("writes", ctypes.c_uint64))
+    _fields_ = (("reads", ctypes.c_uint64), ("writes", ctypes.c_uint64), ("server_pid", ctypes.c_int))
 
 
 @contextmanager
 def mount(
-    image: Path, directory: Path, max_dirty_bytes: int | None = None, *, size_bytes: int = 32 << 30
+    image: Path,
+    directory: Path,
+    max_dirty_bytes: int | None = None,
+    *,
+    size_bytes: int = 32 << 30,
+    file_system: str = "ext4",
+    stored_in: Path | None = None,
 ) -> Iterator[Device]:
-    """Mount a new ext4 file system for the duration of the block. `max_dirty_bytes` needs Linux 6.2."""
-    directory.mkdir(parents=True)
+    """Mount a new file system for the duration of the block. `max_dirty_bytes` needs Linux 6.2.
+
+    With `stored_in`, the content is in that file instead of memory. If the file exists, it is not formatted again.
+    """
+    is_new = stored_in is None or not stored_in.exists()
+    options = FILE_SYSTEMS[file_system]
+    directory.mkdir(parents=True, exist_ok=True)
     image.touch()
     with ExitStack() as stack:
-        disk = stack.enter_context(Child(partial(_serve, image, size_bytes), Device).running())
+        disk = stack.enter_context(Child(partial(_serve, image, size_bytes, stored_in), Device).running())
         stack.callback(run_to_end, ["umount", "--lazy", str(image)])
         device = stack.enter_context(_loop_device(image))
         # A loop device keeps its settings after it is detached, so they are restored.
@@ -75,11 +99,12 @@ def mount(
             _restore_later(stack, sysfs / "bdi/max_ratio")  # The kernel stores `max_bytes` as this ratio.
             (sysfs / "bdi/strict_limit").write_text("1")
             (sysfs / "bdi/max_bytes").write_text(str(max_dirty_bytes))
-        run_to_end(["mkfs.ext4", "-q", "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", str(device)])
-        # A completed write is durable, as on a cloud volume, so the file system needs no barriers.
-        run_to_end(["mount", "-o", "nobarrier,noinit_itable", str(device), str(directory)])
+        if is_new:
+            run_to_end([f"mkfs.{file_system}", "-q", *options.mkfs, str(device)])
+        run_to_end(["mount", "-t", file_system, "-o", options.mount, str(device), str(directory)])
         stack.callback(run_to_end, ["umount", "--lazy", str(directory)])
-        (directory / "lost+found").rmdir()  # Kafka rejects unknown directories.
+        with suppress(FileNotFoundError):
+            (directory / "lost+found").rmdir()  # Kafka rejects unknown directories.
         yield disk
 
 
@@ -99,28 +124,33 @@ def _restore_later(stack: ExitStack, setting: Path) -> None:
     stack.callback(setting.write_text, selected[1] if selected else text)
 
 
-def _serve(image: Path, size_bytes: int, disk: Device) -> None:
+def _serve(image: Path, size_bytes: int, stored_in: Path | None, disk: Device) -> None:
+    if stored_in is None:
+        content = ctypes.CDLL(None).memfd_create(b"disk", 0)  # conda's Python lacks `os.memfd_create`
+    else:
+        content = os.open(stored_in, os.O_RDWR | os.O_CREAT, 0o600)
+    os.ftruncate(content, size_bytes)
     fuse = os.open("/dev/fuse", os.O_RDWR)
     options = f"fd={fuse},rootmode=100000,user_id=0,group_id=0".encode()
     if ctypes.CDLL(None, use_errno=True).mount(b"benchmark", bytes(image), b"fuse", 0, options):
         raise OSError(ctypes.get_errno(), "cannot mount a FUSE file, which needs root")
+    disk.server_pid = os.getpid()
     disk.is_ready = True
     try:
-        _handle_requests(fuse, size_bytes, disk)
+        _handle_requests(fuse, content, disk)
     except OSError as error:
         if error.errno != ENODEV:
             raise
     select.select([], [], [])  # The file is unmounted, and the parent kills this process.
 
 
-def _handle_requests(fuse: int, size_bytes: int, disk: Device) -> None:
+def _handle_requests(fuse: int, content: int, disk: Device) -> None:
     """Serve reads and writes from one queue."""
 
     def reply(request_id: int, body: bytes, errno: int = 0) -> None:
         os.writev(fuse, [_REPLY_HEADER.pack(_REPLY_HEADER.size + len(body), -errno, request_id), body])
 
-    content = ctypes.CDLL(None).memfd_create(b"disk", 0)  # conda's Python lacks `os.memfd_create`
-    os.ftruncate(content, size_bytes)
+    size_bytes = os.fstat(content).st_size
     request = memoryview(bytearray(2 << 20))
     delayed: deque[_DelayedReply] = deque()
     busy_until = 0.0

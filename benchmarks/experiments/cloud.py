@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import statistics
 import sys
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -53,6 +54,7 @@ _VOLUME_BYTES = 10 << 30
 """Large enough for a journal of the default size."""
 _WRITEBACK_AGE = Path("/proc/sys/vm/dirty_expire_centisecs")
 _DEFAULT_WRITEBACK_AGE = "3000"
+_POINTS = "*/points/*.point"
 _PRINT_JOURNAL_BYTES = """
 from dataclasses import fields
 from strandline_broker.config.broker import BrokerConfig
@@ -61,29 +63,48 @@ print(*(field.default for field in fields(BrokerConfig) if field.name == "journa
 
 
 def measure(
-    system: System, workspace: Workspace, loads: Sequence[Load] = LOADS, measured_s: int = MEASURED_S
+    system: System,
+    workspace: Workspace,
+    *,
+    loads: Sequence[Load] = LOADS,
+    measured_s: int = MEASURED_S,
+    point_interval_s: int | None = None,
+    after_warm_up: Callable[[], None] | None = None,
 ) -> Values:
-    """Warm a new cluster up, and measure the loads in turn."""
+    """Warm a new cluster up, and measure the loads in turn. With `point_interval_s`, Strandline uses a bucket."""
     tls = TlsListener(workspace.directory, BROKERS)
-    config = {} if system.is_kafka else _production_settings(workspace.build)
-    cluster = workspace.new_cluster(system, config, tls=tls)
+    config = {} if system.is_kafka else production_settings(workspace.build)
+    if point_interval_s and not system.is_kafka:
+        config |= {
+            "remote.storage.enable": "true",
+            "tiering_max_unuploaded_age_ms": str(1000 * point_interval_s),
+            "tiering_restore_point_interval_ms": str(1000 * point_interval_s),
+        }
+    bucket = workspace.directory / "bucket"
+    cluster = workspace.new_cluster(system, config, tls=tls, options=["--bucket", str(bucket)])
+    measured_s = workspace.seconds(measured_s)
     warm_up_s = workspace.seconds(_JVM_WARM_UP_S if system.is_kafka else _WARM_UP_S)
     values: Values = {}
-    with _default_writeback(), _running_on_slow_volumes(cluster, workspace.directory) as devices:
+    with _default_writeback(), running_on_slow_volumes(cluster, workspace.directory) as devices:
         try:
             with clients_of(cluster, tls, _WARM_UP) as clients:
                 _run_load(clients, _WARM_UP, warm_up_s)
+            if after_warm_up is not None:
+                after_warm_up()
             for load in loads:
                 with clients_of(cluster, tls, load) as clients:
                     os.sync()
                     _run_load(clients, load, workspace.seconds(_LOAD_WARM_UP_S))
-                    values |= _measure_load(cluster, devices, clients, load, workspace.seconds(measured_s))
+                    with _new_restore_points(bucket) as points:
+                        values |= _measure_load(cluster, devices, clients, load, measured_s)
+                if point_interval_s:
+                    values[f"{load.name}_points"] = len(points)
         except (LoadError, BrokerFailedError, OSError) as error:
             raise IncompleteError(values) from error
     return values
 
 
-def _production_settings(build: Path | None) -> dict[str, str]:
+def production_settings(build: Path | None) -> dict[str, str]:
     """Return the broker's default journal size, which `strandline dev` lowers. An older build has no such setting."""
     python = str(build / "bin" / "python") if build else sys.executable
     journal_bytes = run_to_end([python, "-P", "-c", _PRINT_JOURNAL_BYTES]).decode().strip()
@@ -102,10 +123,11 @@ def _default_writeback() -> Iterator[None]:
 
 
 @contextmanager
-def _running_on_slow_volumes(cluster: Cluster, directory: Path) -> Iterator[list[Device]]:
+def running_on_slow_volumes(cluster: Cluster, directory: Path) -> Iterator[list[Device]]:
+    """Run a cluster with a slow volume for each broker, for the duration of the block."""
     with ExitStack() as stack:
         devices = []
-        for broker in range(BROKERS):
+        for broker in range(cluster.size):
             image = directory / f"volume-{broker}.img"
             volume = slow_volume.mount(image, cluster.data_directory(broker), size_bytes=_VOLUME_BYTES)
             device = stack.enter_context(volume)
@@ -122,7 +144,27 @@ def _release_volumes(cluster: Cluster, devices: Sequence[Device], pids: Sequence
     for device in devices:
         device.is_started = False
     cluster.discard()
-    wait_until(lambda: all(processes.state(pid) in (None, "Z") for pid in pids), "the brokers' exit")
+    wait_until(lambda: all(map(processes.has_exited, pids)), "the brokers' exit")
+
+
+@contextmanager
+def _new_restore_points(bucket: Path) -> Iterator[set[Path]]:
+    """Collect the points that are completed during the block. It polls, because brokers delete the older points."""
+    existing = set(bucket.glob(_POINTS))
+    points: set[Path] = set()
+    is_done = threading.Event()
+
+    def poll() -> None:
+        while not is_done.wait(1):
+            points.update(set(bucket.glob(_POINTS)) - existing)
+
+    thread = threading.Thread(target=poll)
+    thread.start()
+    try:
+        yield points
+    finally:
+        is_done.set()
+        thread.join()
 
 
 def _run_load(clients: Services, load: Load, duration_s: int) -> list[float]:
@@ -171,6 +213,7 @@ def _rows(name: str) -> tuple[Row, ...]:
         Row(f"{name}_iops", f"{name}: requests to each volume", "IOPS"),
         Row(f"{name}_writes", f"{name}: writes to each volume", "per record"),
         Row(f"{name}_journals", f"{name}: volumes with a journal", "of 3"),
+        Row(f"{name}_points", f"{name}: completed restore points", "count"),
     )
 
 

@@ -112,7 +112,7 @@ def _profile(cluster: Cluster, clients: Services, workspace: Workspace) -> Value
 
 def broker_pids(cluster: Cluster) -> list[int]:
     """Return the processes of all brokers."""
-    return [pid for broker in range(BROKERS) for pid in cluster.pids_of(broker)]
+    return [pid for broker in range(cluster.size) for pid in cluster.pids_of(broker)]
 
 
 def _rows(name: str) -> tuple[Row, ...]:
