@@ -286,6 +286,11 @@ crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
 	$(BIN)/python -m tests.crash.kill_harness --kills 100
 	STRANDLINE_DEPTH=full STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
 
+.PHONY: power-cuts
+power-cuts: $(STAMP) ## 30 power cuts on ext4 and 10 on XFS while the journal is in use [mkfs.xfs; root: FUSE, loop devices]
+	$(BIN)/python -m tests.crash.power_cut_run --file-system ext4 --rounds 30
+	$(BIN)/python -m tests.crash.power_cut_run --file-system xfs --rounds 10
+
 .PHONY: nemesis
 nemesis: $(STAMP) ## 10 minutes of random faults against three brokers [root: full disks, cut networks]
 	$(BIN)/python -m tests.crash.nemesis --minutes 7
@@ -349,10 +354,15 @@ restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and 
 restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
 	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m tests.crash.as_of_run
 
-COMMIT ?= 0d5488c8
+COMMIT ?= 8cce3a2f
 .PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=0d5488c8 under load, a rollback and a restore [git, the repository's history]
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=8cce3a2f under load, a rollback and a restore [git, the repository's history]
 	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
+
+.PHONY: upgrade-journal
+upgrade-journal: $(STAMP) ## the same with journals in use, and a downgrade after a power cut [git; root: FUSE, loop devices]
+	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT) --slow-volumes
+	$(BIN)/python -m tests.crash.journal_downgrade_run
 
 .PHONY: upgrade-records
 upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a rolling upgrade [go, git, the repository's history]

@@ -55,7 +55,13 @@ jobs:
       - name: Install Azurite
         if: contains(matrix.command, 'azure')
         run: npm install --global azurite@3
+      - name: Install mkfs.xfs
+        if: contains(matrix.command, 'power-cuts')
+        run: sudo apt-get install --yes xfsprogs
       - name: Run
-        # Full volumes and network partitions need root.
+        # Mounted volumes and network partitions need root.
         run: |
-          if [[ $COMMAND == *nemesis* || $COMMAND == *small-volume* ]]; then sudo env "PATH=$PATH" bash -c "$COMMAND"; else bash -c "$COMMAND"; fi
+          case $COMMAND in
+            *nemesis* | *small-volume* | *power-cuts* | *upgrade-journal*) sudo env "PATH=$PATH" bash -c "$COMMAND" ;;
+            *) bash -c "$COMMAND" ;;
+          esac

@@ -1,9 +1,11 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 0d5488c8`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 8cce3a2f`.
 
 `strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
-transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that the newer
-brokers have written, and is upgraded again. Finally the cluster is lost and restored from its bucket. The run exits with 1
-if a key has a wrong value.
+transactions. Two brokers are upgraded and rolled back, as after an unfinished upgrade. Then all brokers are replaced, one
+at a time. One of them is rolled back, leads partitions that the newer brokers have written, and is upgraded again. Finally
+the cluster is lost and restored from its bucket. The run exits with 1 if a key has a wrong value.
+
+With `--slow-volumes`, which needs root, the brokers must use their journals exactly while all of them support it.
 
 In a compiled installation, broker 1 is upgraded to the working tree's source instead, so that both forms share the cluster.
 """
@@ -23,9 +25,11 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from unittest.mock import patch
 
+from benchmarks.disturbance import slow_volume
 from benchmarks.earlier import checkout
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -37,11 +41,12 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.crash.journal_rig import VOLUME_BYTES, journal_syncs, rings
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.harness.dev_cluster import DevCluster
 
 from strandline_broker.compiled.form import FORM
-from strandline_cluster.formats import FORMAT_5, FORMAT_VERSION
+from strandline_cluster.formats import FORMAT_5, FORMAT_9, FORMAT_VERSION
 from strandline_tiered.formats.keys import parse_key
 from strandline_tiered.formats.manifest import Manifest
 from strandline_tiered.formats.manifest_format import decode_manifest
@@ -201,7 +206,44 @@ def check_forms(cluster: NemesisCluster) -> str:
     return line if forms == expected else f"FINDING {line}, instead of {expected}"
 
 
-def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> Iterator[str]:
+@contextmanager
+def slow_volumes(data_dir: Path) -> Iterator[None]:
+    with ExitStack() as stack:
+        for broker in range(3):
+            image, volume = data_dir.with_name(f"volume-{broker}.img"), volume_of(data_dir, broker)
+            device = stack.enter_context(slow_volume.mount(image, volume, size_bytes=VOLUME_BYTES))
+            device.is_started = True
+        yield
+
+
+def volume_of(data_dir: Path, broker: int) -> Path:
+    return data_dir / f"broker-{broker}" / "data"
+
+
+def has_ring(cluster: NemesisCluster) -> bool:
+    return any(rings(volume_of(cluster.data_dir, broker)) for broker in range(3))
+
+
+def all_use_journal(cluster: NemesisCluster) -> bool:
+    return all(journal_syncs(lease.http.port) >= 100 for lease in cluster.state().leases.values())
+
+
+def abandon_upgrade(cluster: NemesisCluster, selector: Path, old: str) -> str:
+    """Upgrade all brokers but one, roll them back, and return a line of the report."""
+    (old_format,) = format_versions(cluster)
+    for broker in (0, 1):
+        replace_broker(cluster, broker, selector, "")
+    assert format_versions(cluster) == {old_format, FORMAT_VERSION}
+    for broker in (1, 0):
+        assert old_format >= FORMAT_9 or not has_ring(cluster), "a journal began beside an earlier version"
+        replace_broker(cluster, broker, selector, old)
+    assert format_versions(cluster) == {old_format}
+    return f"upgraded brokers 0 and 1, and rolled both back to format {old_format}"
+
+
+def upgrade(
+    cluster: NemesisCluster, bucket: Path, selector: Path, old: str, *, has_slow_volumes: bool
+) -> Iterator[str]:
     """Replace the brokers, and yield a line for each stage."""
     (old_format,) = format_versions(cluster)
     uploads_compacted_topics = old_format >= FORMAT_5
@@ -209,6 +251,7 @@ def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> 
         wait_for("the earlier version uploads", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
     else:
         time.sleep(8)
+    yield abandon_upgrade(cluster, selector, old)
     for broker in range(3):
         assert uploads_compacted_topics or not manifests(bucket), "uploads began beside an earlier version"
         replace_broker(cluster, broker, selector, WORKING_TREE if broker == UNCOMPILED_BROKER else "")
@@ -217,6 +260,9 @@ def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> 
     yield check_forms(cluster)
     wait_for("all partitions are uploaded", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
     yield "all partitions have a manifest"
+    if has_slow_volumes:
+        wait_for("all brokers use their journals", lambda: all_use_journal(cluster))
+        yield "all brokers use their journals"
     replace_broker(cluster, 0, selector, old)
     assert cluster.state().leases[0].format_version == old_format
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
@@ -227,6 +273,9 @@ def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> 
         wait_for("it stops at the new manifests", lambda: "SLMF of version 2" in log.read_text())
     time.sleep(4)
     yield "rolled back broker 0, which served as a leader"
+    if has_slow_volumes and old_format < FORMAT_9:
+        wait_for("the other brokers delete their rings", lambda: not has_ring(cluster))
+        yield "the other brokers have deleted their rings"
     replace_broker(cluster, 0, selector, "")
     yield "upgraded broker 0 again"
     yield check_forms(cluster)
@@ -237,13 +286,14 @@ def strandline(*arguments: object) -> str:
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def run(work: Path, old: str) -> Iterator[str]:
+def run(work: Path, old: str, *, has_slow_volumes: bool) -> Iterator[str]:
     """Yield the report. A line that starts with FINDING is a failure."""
     bucket, selector = work / "bucket", work / "tree"
     (work / "sitecustomize.py").write_text(SITE_CUSTOMIZE)
     selector.write_text(old)
     options = ("--bucket", str(bucket), *(word for one in SETTINGS for word in ("--config", one)))
     with (
+        slow_volumes(work / "old") if has_slow_volumes else nullcontext(),
         patch.dict(os.environ, PYTHONPATH=str(work)),
         NemesisCluster(work / "old", options=options) as cluster,
     ):
@@ -253,7 +303,7 @@ def run(work: Path, old: str) -> Iterator[str]:
             created.result(TIMEOUT_S)
         load = Load(cluster.bootstrap)
         load.start()
-        for stage in upgrade(cluster, bucket, selector, old):
+        for stage in upgrade(cluster, bucket, selector, old, has_slow_volumes=has_slow_volumes):
             yield f"{stage} ({load.records} records so far)"
         load.stop.set()
         load.join()
@@ -291,10 +341,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="0d5488c8", help="the version to upgrade from")
+    parser.add_argument("--commit", default="8cce3a2f", help="the version to upgrade from")
+    parser.add_argument("--slow-volumes", action="store_true", help="simulate cloud volumes; needs root")
+    options = parser.parse_args()
     failed = False
-    with checkout(parser.parse_args().commit) as old, tempfile.TemporaryDirectory() as work:
-        for line in run(Path(work), str(old)):
+    with checkout(options.commit) as old, tempfile.TemporaryDirectory() as work:
+        for line in run(Path(work), str(old), has_slow_volumes=options.slow_volumes):
             print(line, flush=True)  # noqa: T201 - the report
             failed = failed or line.startswith("FINDING")
     return int(failed)
