@@ -20,6 +20,7 @@ from tests.simulation.tiering_mutants import TIERING_MUTANTS
 from tests.simulation.transaction_mutants import TRANSACTION_MUTANTS
 
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
+from strandline_broker.log.journal.tokens import Group
 from strandline_broker.log.log import SyncWork
 from strandline_broker.log.producers import ProducerState
 from strandline_broker.replica import leadership
@@ -32,7 +33,7 @@ from strandline_cluster.transitions import RULES
 
 
 def _sync_nothing() -> list[Patch]:
-    return [(SyncWork, "run", lambda self: None)]
+    return [(SyncWork, "run", lambda self: None), (Group, "write", lambda self: None)]
 
 
 def _leader_counts_unsynced() -> list[Patch]:

@@ -83,6 +83,8 @@ class Flusher:
         self._requested_again: set[Log] = set()
         # Whether a group of the journal is scheduled or being written.
         self._is_journal_busy = False
+        # Counts the times that `_is_journal_busy` became true, also for groups that found the ring full.
+        self._journal_rounds = 0
         # The logs whose sync is queued or running.
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. An item is one log's sync, or the syncs of all logs in a shared sync. The
@@ -130,6 +132,7 @@ class Flusher:
             self._start()
         if self._requested_for_journal and not self._is_journal_busy:
             self._is_journal_busy = True
+            self._journal_rounds += 1
             # The caller may be about to request more logs, which would otherwise wait for a second write.
             self._loop.call_soon(self._start_journal_group)
 
@@ -146,7 +149,7 @@ class Flusher:
         if should_make_progress:
             tokens.append((self, self._direct_groups))
         if self._is_journal_busy:
-            tokens.append((self.journal, self.journal_groups))
+            tokens.append((self, "journal", self._journal_rounds))
         return tokens
 
     # -- direct syncs ------------------------------------------------------------------------------------------

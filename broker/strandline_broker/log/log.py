@@ -1644,7 +1644,8 @@ class Log:
 
     def request_token(self, journal: Journal) -> None:
         """Prepare the log for journaled syncs, unless it still has a token."""
-        if not self.failed and (self._token is None or self._token.is_released):
+        has_token = self._token is not None and not self._token.is_released
+        if journal.can_grant and not has_token and not self.failed:
             self._token = journal.grant(self.directory, self.changes, self._is_offline)
 
     def _is_offline(self) -> bool:

@@ -235,7 +235,9 @@ class LogManager:
             and not self._disk.is_system_disk()
         )
         if names_synced:
+            self.rings.replay_before_shared_sync()
             self._disk.sync_all()
+        journal_losses: list[Log] = []
         for name, key in keys.items():
             if name.endswith(DELETE_DIR_SUFFIX):
                 self._remove_in_background(self._path(name))
@@ -245,10 +247,18 @@ class LogManager:
                 continue
             config = config_of(key[0]) if config_of is not None else LogConfig()
             try:
-                self._open(key, config, clean=self.clean_start, names_synced=names_synced)
+                self._open(
+                    key,
+                    config,
+                    clean=self.clean_start,
+                    names_synced=names_synced,
+                    journal_losses=journal_losses,
+                )
             except (OSError, KafkaError, CorruptCheckpoint) as error:
                 logger.error("cannot open %s: %s", name, error)
                 self.offline[key] = str(error)
+        if journal_losses:
+            self._store_journal_losses(journal_losses)
 
     def _find_missing(self, present: set[TopicPartition]) -> None:
         """Record as lost and missing each log that has a checkpointed offset but no directory."""
@@ -313,14 +323,26 @@ class LogManager:
         return checked
 
     def _open(
-        self, key: TopicPartition, config: LogConfig, *, clean: bool, names_synced: bool = False
+        self,
+        key: TopicPartition,
+        config: LogConfig,
+        *,
+        clean: bool,
+        names_synced: bool = False,
+        journal_losses: list[Log] | None = None,
     ) -> Log:
-        """Open or create a log, record whether it is lost, connect it to this manager and add it to `logs`."""
+        """Open or create a log, record whether it is lost, connect it to this manager and add it to `logs`.
+
+        If the caller passes `journal_losses`, it must give that list to `_store_journal_losses` before a log is used.
+        """
         directory = self._path(log_directory(*key))
-        topic_id = self._read_topic_id(directory)
-        if topic_id is not None:
-            self._topic_ids[key] = topic_id  # first, so that a log that fails to open can be purged
-        replay = self.rings.replay(directory, names_synced=names_synced)
+        try:
+            topic_id = self._read_topic_id(directory)
+            if topic_id is not None:
+                self._topic_ids[key] = topic_id  # first, so that a log that fails to open can be purged
+        finally:
+            # A log with a corrupt topic id is replayed too, or it would keep every old ring from being deleted.
+            replay = self.rings.replay(directory, names_synced=names_synced)
         log = Log.open(
             self._disk,
             directory,
@@ -335,7 +357,11 @@ class LogManager:
             names_synced=names_synced,
         )
         if replay.loss is not None:
-            self._record_journal_loss(key, log, replay.loss)
+            self._note_journal_loss(key, log, replay.loss)
+            if journal_losses is None:
+                self._store_journal_losses([log])
+            else:
+                journal_losses.append(log)
         if log.recovery.lost_synced:
             self.lost.setdefault(key, log.recovery.recovery_point)
             self._high_watermarks.pop(key, None)  # an old copy may end with records that were never committed
@@ -349,8 +375,8 @@ class LogManager:
         self.logs[key] = log
         return log
 
-    def _record_journal_loss(self, key: TopicPartition, log: Log, reason: str) -> None:
-        """Make a newly opened log count as lost, also at the next start, and then delete its token. Raises DiskError."""
+    def _note_journal_loss(self, key: TopicPartition, log: Log, reason: str) -> None:
+        """Make a newly opened log count as lost, because its replay was incomplete."""
         logger.error(
             "%s may lack acknowledged records, because %s. It will copy them from another replica; if no in-sync "
             "replica is left, restore the whole volume or allow an unclean election",
@@ -358,11 +384,15 @@ class LogManager:
             reason,
         )
         log.recovery.note_unknown_loss(reason)
+        self.lost[key] = log.recovery.recovery_point
+
+    def _store_journal_losses(self, logs: list[Log]) -> None:
+        """Checkpoint the losses, and only then delete the tokens that show them. Raises DiskError."""
         with self.checkpoint_lock:
-            self.lost[key] = log.recovery.recovery_point
-            open_points = {other_key: other.recovery_point for other_key, other in self.logs.copy().items()}
+            open_points = {key: log.recovery_point for key, log in self.logs.copy().items()}
             self.write_offsets(RECOVERY_POINTS, self._recovery_points | open_points)
-        self.rings.delete_tokens(log.directory)
+        for log in logs:
+            self.rings.delete_tokens(log.directory)
 
     def replay_journal(self, log: Log) -> None:
         """See `log.RecoveryPointKeeper`."""

@@ -88,6 +88,9 @@ class JournalKeeper:
         """Keep the journal until cancelled."""
         while True:
             self._advance_journal()
+            error = self._rings.take_replay_error()
+            if error is not None:
+                self._storage.out_of_space(error)  # releases the space reserve for the next attempt
             if self._clock.monotonic() - self._reviewed_s >= _REVIEW_INTERVAL_S:
                 self._review()
             if self._failure is None:
@@ -175,8 +178,6 @@ class JournalKeeper:
 
     def _review(self) -> None:
         self._reviewed_s = self._clock.monotonic()
-        for error in self._rings.replay_errors:
-            self._storage.out_of_space(error)  # this releases the space reserve for the replay's next attempt
         cause, self._failure = self._failure, None
         journal = self._flusher.journal
         if journal is not None:

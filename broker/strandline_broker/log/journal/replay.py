@@ -9,10 +9,13 @@ Everything here blocks and raises DiskError.
 
 from __future__ import annotations
 
-from array import array
+import errno
+import struct
 from contextlib import closing
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from crc32c import crc32c
 
 from strandline_broker.log.journal.layout import (
     ENTRY_HEADER_BYTES,
@@ -25,6 +28,7 @@ from strandline_broker.log.journal.layout import (
     pages_for,
 )
 from strandline_broker.log.names import LOG_SUFFIX, file_name
+from strandline_broker.seams.disk import DiskError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk, File
 
 _SCAN_BYTES: Final = 256 * PAGE_BYTES
+_INDEX_ROW: Final = struct.Struct("QII")
+"""The location, size and checksum of an entry. Like page numbers, locations keep rising when the ring wraps."""
 
 
 class Entry(NamedTuple):
@@ -47,34 +53,67 @@ class RingReader:
 
     def __init__(self, file: File, ring_id: int) -> None:
         self.is_damaged = False
+        self.is_outdated = False
+        """Whether a new reader must scan the ring again."""
         self._file = file
         self._ring_bytes = file.size()
-        # By token number, where each entry begins. Like page numbers, these byte counts keep rising when the ring wraps.
-        self._locations: dict[int, array[int]] = {}
+        # By token number, an `_INDEX_ROW` for each entry.
+        self._index: dict[int, bytearray] = {}
+        # The error of each page that the volume cannot read, by the page's position in the file.
+        self._unreadable: dict[int, OSError] = {}
         self._index_groups(sorted(self._find_headers(ring_id), key=lambda header: header.page))
 
     def entries(self, token_number: int) -> Iterator[Entry]:
         """Yield the entries of one token, oldest first."""
-        for location in self._locations.get(token_number, ()):
-            header = decode_entry_header(self._read(location, ENTRY_HEADER_BYTES), 0)
-            data = self._read(location + ENTRY_HEADER_BYTES, header.length)
-            yield Entry(header.base_offset, header.position, data)
+        for location, size, checksum in _INDEX_ROW.iter_unpack(self._index.get(token_number, b"")):
+            entry = self._read(location, size)
+            if crc32c(entry) != checksum:
+                # The page of a failed write goes back to its former bytes when the kernel evicts it.
+                self.is_outdated = True
+                raise DiskError(errno.EAGAIN, "the ring has changed since it was scanned", self._file.path)
+            header = decode_entry_header(entry, 0)
+            yield Entry(header.base_offset, header.position, entry[ENTRY_HEADER_BYTES:])
 
     def _find_headers(self, ring_id: int) -> Iterator[GroupHeader]:
         """Yield the plausible headers. A file whose size has changed has none."""
         for chunk_start in range(0, self._ring_bytes, _SCAN_BYTES):
-            chunk = self._file.pread(_SCAN_BYTES, chunk_start)
+            chunk = self._read_chunk(chunk_start)
             for start in range(0, len(chunk) - GROUP_HEADER_BYTES, PAGE_BYTES):
                 header = decode_group_header(chunk, start)
                 is_of_ring = header.ring_id == ring_id and header.page_count * PAGE_BYTES == self._ring_bytes
                 if is_of_ring and GROUP_HEADER_BYTES <= header.length <= self._ring_bytes:
                     yield header
 
+    def _read_chunk(self, start: int) -> bytes:
+        """Return a part of the file, with zeros for unreadable pages, because a replay needs few of the pages."""
+        try:
+            return self._file.pread(_SCAN_BYTES, start)
+        except OSError:
+            end = min(start + _SCAN_BYTES, self._ring_bytes)
+            return b"".join(map(self._read_page, range(start, end, PAGE_BYTES)))
+
+    def _read_page(self, position: int) -> bytes:
+        try:
+            return self._file.pread(PAGE_BYTES, position)
+        except OSError as error:
+            self._unreadable[position] = error
+            return bytes(PAGE_BYTES)
+
+    def _require_readable(self, pages: range) -> None:
+        """Raise the error of an unreadable page. Such a page is no proof of damage, because a retry may succeed."""
+        for page in pages:
+            error = self._unreadable.get(page * PAGE_BYTES % self._ring_bytes)
+            if error is not None:
+                raise error
+
     def _index_groups(self, headers: list[GroupHeader]) -> None:
         newest = next((header for header in reversed(headers) if self._read_group(header) is not None), None)
         if newest is None:
+            self._require_readable(range(pages_for(self._ring_bytes)))
             self.is_damaged = True  # a ring gets its first group before any token names it
             return
+        # The page after the newest group may begin an even newer one.
+        self._require_readable(range(newest.tail, newest.page + pages_for(newest.length) + 1))
         expected_page = newest.tail
         for header in headers:
             group = self._read_group(header) if expected_page <= header.page <= newest.page else None
@@ -89,8 +128,10 @@ class RingReader:
         start = GROUP_HEADER_BYTES
         while start < len(group):
             header = decode_entry_header(group, start)
-            self._locations.setdefault(header.token_number, array("q")).append(group_location + start)
-            start += ENTRY_HEADER_BYTES + header.length
+            size = ENTRY_HEADER_BYTES + header.length
+            row = _INDEX_ROW.pack(group_location + start, size, crc32c(group[start : start + size]))
+            self._index.setdefault(header.token_number, bytearray()).extend(row)
+            start += size
 
     def _read_group(self, header: GroupHeader) -> bytes | None:
         """Return the group of a header, or None if it is not intact."""

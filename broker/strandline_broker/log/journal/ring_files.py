@@ -3,13 +3,15 @@
 A token whose ring is missing means a lost log, so a ring must outlive its tokens even after a power failure. A log
 therefore *holds* a ring until its token is durably gone. At startup, every log holds every ring until its replay.
 
-All methods block and raise DiskError, and the properties do neither. Threads may replay different logs at the same time.
+The event loop may use `ids`, `unused_ids` and `take_replay_error`. Everything else runs in threads and may raise DiskError.
+Several threads may replay different logs at the same time.
 """
 
 from __future__ import annotations
 
 import errno
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.journal.layout import (
@@ -53,8 +55,7 @@ class RingFiles:
         self._journals: dict[int, Journal] = {}
         # The rings of earlier processes that each log directory still holds.
         self._inherited: dict[str, set[int]] = {}
-        # The error of the last replay of each log directory, if that replay has failed.
-        self._errors: dict[str, OSError] = {}
+        self._replay_error: OSError | None = None
         self._readers: dict[int, RingReader] = {}
         self._readers_lock = threading.Lock()
 
@@ -120,10 +121,21 @@ class RingFiles:
 
     # -- replaying logs ----------------------------------------------------------------------------------------
 
-    @property
-    def replay_errors(self) -> list[OSError]:
-        """The errors that keep logs from being replayed."""
-        return list(self._errors.copy().values())
+    def take_replay_error(self) -> OSError | None:
+        """Return the error of the last replay that has failed since the previous call."""
+        error, self._replay_error = self._replay_error, None
+        return error
+
+    def replay_before_shared_sync(self) -> None:
+        """At startup, replay all logs and delete their tokens without a sync. The caller then syncs the file system.
+
+        This saves a sync for each log. An error or a loss leaves the token, so that `replay` finds it again.
+        """
+        for directory in sorted(self._inherited):
+            with suppress(OSError):
+                tokens = self._list_tokens(directory)
+                if tokens and self._apply(directory, tokens) is None:
+                    self._disk.remove(f"{directory}/{token_name(tokens[0])}")
 
     def replay(self, directory: str, *, names_synced: bool = False) -> Replay:
         """Make a log independent of the journal, before it is opened. After an error, its token and ring remain.
@@ -142,7 +154,7 @@ class RingFiles:
         try:
             loss = self._apply(directory, tokens)
         except OSError as error:
-            self._errors[directory] = error
+            self._replay_error = error
             raise _with_advice(error, directory, tokens[0]) from error
         if loss is None:
             self.delete_tokens(directory)
@@ -165,7 +177,7 @@ class RingFiles:
 
     def _open_reader(self, ring_id: int) -> RingReader:
         with self._readers_lock:
-            if ring_id not in self._readers:
+            if ring_id not in self._readers or self._readers[ring_id].is_outdated:
                 self._seal(ring_id)
                 self._readers[ring_id] = RingReader(self._disk.open(self._path(ring_name(ring_id))), ring_id)
             return self._readers[ring_id]
@@ -193,13 +205,11 @@ class RingFiles:
     def release(self, directory: str) -> None:
         """Record that a log's token, or its whole directory, is durably gone."""
         self._inherited.pop(directory, None)
-        self._errors.pop(directory, None)
         for journal in self._journals.copy().values():
             journal.release(directory)
 
     def note_renamed(self, old: str, new: str) -> None:
         """Record that the directory of a closed log has a new name."""
-        self._errors.pop(old, None)
         # Add the new name first, so that no other thread finds the ring unused in between.
         if old in self._inherited:
             self._inherited[new] = self._inherited[old]

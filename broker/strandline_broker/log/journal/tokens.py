@@ -49,6 +49,8 @@ SETTLE_AFTER_S: Final = 20.0
 REVOKE_IDLE_AFTER_S: Final = 600.0
 """A log without a token needs no replay, and does not suffer if the ring is damaged."""
 _MAX_PARALLEL_SETTLES: Final = 4
+MAX_TOKEN_CHANGES: Final = 16
+"""The grants and revocations that may wait for a thread. Thousands of them would delay the other steps of all logs."""
 
 
 class Group:
@@ -247,6 +249,9 @@ class Journal:
         self.overflows = 0
         """The number of entries that did not fit in the ring."""
         self._granted = 0
+        # The tokens that wait for their turn to be revoked, and the unfinished grants and revocations.
+        self._to_revoke: deque[Token] = deque()
+        self._token_changes = 0
         # Both queues have the spans by age. A span leaves the first when it is settled, and the second when its sync is
         # scheduled. Spans leave only at the front. Each has an entry in the ring, which limits their number.
         self._unsettled: deque[Span] = deque()
@@ -255,13 +260,19 @@ class Journal:
         # How many spans must be settled now to keep an even pace.
         self._paced_settles = 0.0
 
+    @property
+    def can_grant(self) -> bool:
+        """Whether a log may get a token now. Otherwise it requests one again with its next sync."""
+        return not self.is_retired and self._token_changes < MAX_TOKEN_CHANGES
+
     def grant(self, directory: str, changes: FileChanges, is_log_offline: Callable[[], bool]) -> Token:
         """Return a new token for a log, and add the step that makes it usable. Raises DiskError."""
-        assert not self.is_retired
+        assert self.can_grant
         self._granted += 1
         token = Token(self, self._granted, directory, changes, is_log_offline)
         self.tokens[directory] = token
         changes.add(token.create_file, background=True)
+        self._count_token_change(token)
         return token
 
     def release(self, directory: str) -> None:
@@ -330,13 +341,28 @@ class Journal:
 
     def revoke_idle(self) -> None:
         """Revoke the tokens that have not been used for a long time."""
-        for token in self.tokens.copy().values():
-            if self.now_s - token.used_s >= REVOKE_IDLE_AFTER_S and not token.is_log_offline():
-                token.revoke()
+        tokens = self.tokens.copy().values()
+        self._to_revoke = deque(token for token in tokens if self.now_s - token.used_s >= REVOKE_IDLE_AFTER_S)
+        self._revoke_next()
 
     def retire(self) -> None:
         """Stop using the ring, and revoke the tokens of all logs that are online."""
         self.is_retired = True
-        for token in self.tokens.copy().values():
+        self._to_revoke = deque(self.tokens.copy().values())
+        self._revoke_next()
+
+    def _revoke_next(self) -> None:
+        while self._to_revoke and self._token_changes < MAX_TOKEN_CHANGES:
+            token = self._to_revoke.popleft()
             if not token.is_log_offline():
                 token.revoke()
+                self._count_token_change(token)
+
+    def _count_token_change(self, token: Token) -> None:
+        if token.changes.pending:
+            self._token_changes += 1
+            token.changes.after(self._end_token_change)
+
+    def _end_token_change(self) -> None:
+        self._token_changes -= 1
+        self._revoke_next()

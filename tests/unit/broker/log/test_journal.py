@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 import pytest
-from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES
+from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, SimFile
 from tests.harness.log.journal_bench import (
     RING_PAGES,
     Bench,
@@ -22,6 +22,7 @@ from strandline_broker.log.journal.layout import DAMAGED_RING, GROUP_HEADER_BYTE
 from strandline_broker.log.journal.tokens import (
     MAX_COPIED_BYTES,
     MAX_ENTRY_BYTES,
+    MAX_TOKEN_CHANGES,
     REVOKE_IDLE_AFTER_S,
     SETTLE_AFTER_S,
 )
@@ -133,6 +134,34 @@ class TestCost:
 
 
 class TestLimits:
+    def test_few_grants_and_revocations_wait_for_threads(self):
+        bench, logs = many_logs(40)
+        bench.flusher.retire_journal()
+        assert len(bench.jobs.thread_jobs) == MAX_TOKEN_CHANGES
+        bench.jobs.run()
+        assert not tokens_on(bench.disk)
+        bench.start_journal()
+        for log in logs:
+            log.request_token(bench.journal)
+        assert len(bench.jobs.thread_jobs) == MAX_TOKEN_CHANGES
+
+    def test_a_full_ring_does_not_look_like_a_stalled_disk(self):
+        bench, (failed, other) = many_logs(2, RING_PAGES)
+        failed.fail("test")
+        bench.write(other, RING_PAGES)
+        request_all(bench, [other])
+        awaited = set(bench.flusher.awaited())
+        bench.jobs.run()
+        request_all(bench, [other])
+        assert awaited.isdisjoint(bench.flusher.awaited())
+
+    def test_a_log_that_cannot_open_for_another_reason_holds_no_ring(self):
+        disk, _ = crashed()
+        disk.write_atomic("a-0/partition.metadata", b"garbage")
+        logs = Bench(disk).logs
+        logs.rings.delete_unused()
+        assert (set(logs.offline), rings_on(disk)) == ({KEY}, [])
+
     def test_copies_are_limited_while_the_ring_stalls(self):
         bench, logs = many_logs(150)
         request_all(bench, logs, 60_000)
@@ -215,7 +244,8 @@ class TestLoss:
         disk, _ = crashed()
         disk.remove(rings_on(disk)[0])
         disk.fail_next("rename", errno.EIO, path_part="recovery-point")
-        assert set(Bench(disk).logs.offline) == {KEY}
+        with pytest.raises(OSError, match="recovery-point"):
+            Bench(disk)
         assert set(Bench(without_unsynced_bytes(disk)).logs.lost) == {KEY}
 
     def test_any_damaged_byte_of_a_needed_group_is_a_loss_and_the_ring_is_kept(self):
@@ -226,6 +256,36 @@ class TestLoss:
             assert (set(logs.lost), logs.get(*KEY).end_offset) == ({KEY}, 3)
             logs.rings.delete_unused()
             assert disk.exists(DAMAGED_RING)
+
+    @pytest.mark.parametrize(("page", "is_needed"), [(0, False), (2, True), (3, True), (4, True), (5, False)])
+    def test_an_unreadable_page_matters_only_if_the_replay_may_need_it(self, monkeypatch, page, is_needed):
+        disk, promises = crashed()
+        read = SimFile.pread
+
+        def read_with_bad_sector(file, length, offset):
+            if file.path.startswith("journal-") and offset <= page * PAGE_BYTES < offset + length:
+                raise OSError(errno.EIO, "bad sector")
+            return read(file, length, offset)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(SimFile, "pread", read_with_bad_sector)
+            assert bool(Bench(disk).logs.offline) == is_needed
+        promises.check(Bench(disk.kill()).logs)
+
+    def test_a_page_that_changes_after_the_scan_is_never_applied(self):
+        bench, (log, other) = many_logs(2, RING_PAGES)
+        bench.write(other, RING_PAGES)
+        bench.disk.fail_next("datasync", errno.EIO, path_part="journal-")
+        bench.disk.fail_next("datasync", errno.EIO, path_part="t0-0/", times=2)  # also fails the first replay
+        bench.write(log)
+        with pytest.raises(KafkaError):
+            bench.reopen_failed()
+        ring = ring_inode(bench.disk)
+        ring.data[:] = ring.durable
+        with pytest.raises(KafkaError, match="has changed"):
+            bench.reopen_failed()
+        bench.reopen_failed()
+        bench.promises.check(bench.logs)
 
     def test_damage_below_the_tail_is_harmless(self):
         for position in range(GROUP_HEADER_BYTES):
@@ -241,12 +301,12 @@ class TestLoss:
         bench.logs.rings.delete_unused()
         assert "keep it and expand the volume" in bench.logs.offline[KEY]
         assert before.items() <= disk.backup().items()
-        assert [error.errno for error in bench.logs.rings.replay_errors] == [errno.ENOSPC]
+        assert bench.logs.rings.take_replay_error().errno == errno.ENOSPC
         disk.capacity = DEFAULT_CAPACITY_BYTES
         for name in ("a", "without-token"):
             bench.open(name)
         promises.check(bench.logs)
-        assert not bench.logs.rings.replay_errors
+        assert bench.logs.rings.take_replay_error() is None
 
     def test_a_running_broker_does_not_reopen_a_log_from_a_damaged_ring(self):
         bench, (log,) = many_logs(1)

@@ -36,7 +36,9 @@ def test_every_disk_call_may_be_interrupted(scenario, fault):
 
 
 @pytest.mark.parametrize("fault", crashes.FAULTS)
-def test_the_replay_may_be_interrupted_too(fault):
+@pytest.mark.parametrize("shared_sync_from_logs", [1, 100])
+def test_the_replay_may_be_interrupted_too(fault, shared_sync_from_logs, monkeypatch):
+    monkeypatch.setattr("strandline_broker.log.manager.SYNC_TOGETHER_FROM_LOGS", shared_sync_from_logs)
     crashes.search(crashes.append_while_settling, fault, also_in_replay=True)
 
 
