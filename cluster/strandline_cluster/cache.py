@@ -78,6 +78,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.model.lost_slices import LostSlice
 from strandline_cluster.store import Event, EventType
+from strandline_cluster.successors import Successors
 from strandline_cluster.view_provenance import Provenance
 
 logger = logging.getLogger(__name__)
@@ -259,6 +260,7 @@ class ClusterCache:
     def __init__(self, cluster: str, broker_id: int | None = None) -> None:
         self.cluster_name = cluster
         self._broker_id = broker_id
+        self.successors = Successors()
         self.version = 0
         # Recent changes by kind and name, in version order, and the newest version that was evicted from them.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
@@ -446,6 +448,14 @@ class ClusterCache:
         """Return one partition, if there is one."""
         topic = self._by_name.get(name)
         return topic.partition(index) if topic is not None else None
+
+    def routed_partition(self, name: str, index: int) -> PartitionState | None:
+        """Return one partition with the leader to which requests should go, which may be one of `successors`."""
+        topic = self._by_name.get(name)
+        state = topic.partition(index) if topic is not None else None
+        if topic is None or state is None:
+            return None
+        return self.successors.redirect(topic.topic_id, index, state)
 
     def partition_sets(self) -> Iterator[PartitionSet]:
         """Yield every PartitionSet, including those of deleted topics."""

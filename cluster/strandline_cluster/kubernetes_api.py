@@ -38,6 +38,7 @@ from strandline_cluster.store import (
     Test,
     Unavailable,
 )
+from strandline_cluster.write_timeout import WriteTimeout
 
 # Longer server messages are shortened to this many characters.
 _MAX_MESSAGE: Final = 500
@@ -142,7 +143,9 @@ class ApiLimits:
     """
 
     requests: int = 16
-    """The maximum number of concurrent requests, not counting watches."""
+    """The maximum number of concurrent reads, not counting watches."""
+    writes: int = 16
+    """The maximum number of concurrent writes. They have their own limit, so that slow writes delay no read."""
     watches: int = 32
     """The maximum number of open watches. They have their own limit because each holds its slot for minutes."""
     queue_s: float = 15.0
@@ -150,7 +153,7 @@ class ApiLimits:
     connect_s: float = 2.0
     """The timeout for opening a connection."""
     request_s: float = 5.0
-    """The timeout of one request, and of the start of a watch."""
+    """The timeout of one request, and of the start of a watch. `WriteTimeout` extends it while writes are slow."""
     watch_idle_timeout_s: float = 75.0
     """A watch ends if it receives no bytes for this long."""
     lease_idle_timeout_s: float = 3.5
@@ -169,7 +172,9 @@ class KubernetesApi:
     def __init__(self, access: Access, limits: ApiLimits | None = None) -> None:
         self.access = access
         self.limits = limits if limits is not None else ApiLimits()
-        self._requests = asyncio.Semaphore(self.limits.requests)
+        self._reads = asyncio.Semaphore(self.limits.requests)
+        self._writes = asyncio.Semaphore(self.limits.writes)
+        self._write_timeout = WriteTimeout(self.limits.request_s)
         self._watches = asyncio.Semaphore(self.limits.watches)
         self._session: aiohttp.ClientSession | None = None
         # The responses that are being read, so that `close` can interrupt their readers.
@@ -200,11 +205,10 @@ class KubernetesApi:
         headers = {"Content-Type": content_type} if body is not None else {}
         if accept != JSON:
             headers["Accept"] = accept
+        limited = self._limit_read if method == "GET" else self._limit_write
         try:
-            async with self._slot(self._requests):
-                async with asyncio.timeout(self.limits.request_s if timeout_s is None else timeout_s):
-                    async with self._send(method, path, query, headers, body) as response:
-                        content = await self._read(response)
+            async with limited(timeout_s), self._send(method, path, query, headers, body) as response:
+                content = await self._read(response)
         except (aiohttp.ClientError, OSError, ValueError, AccessError) as error:
             raise self._unavailable(method, path, error) from None
         try:
@@ -245,6 +249,25 @@ class KubernetesApi:
             response.content.set_exception(aiohttp.ClientConnectionError("closed"))
         if self._session is not None:
             await self._session.close()
+
+    @asynccontextmanager
+    async def _limit_read(self, timeout_s: float | None) -> AsyncIterator[None]:
+        """Apply the limits of a read to the block. Raises TimeoutError."""
+        async with self._slot(self._reads):
+            async with asyncio.timeout(self.limits.request_s if timeout_s is None else timeout_s):
+                yield
+
+    @asynccontextmanager
+    async def _limit_write(self, timeout_s: float | None) -> AsyncIterator[None]:
+        """Apply the limits of a write to the block, and record its duration. Raises TimeoutError."""
+        loop = asyncio.get_running_loop()
+        async with self._slot(self._writes):
+            started_at = loop.time()
+            try:
+                async with asyncio.timeout(self._write_timeout.seconds if timeout_s is None else timeout_s):
+                    yield
+            finally:
+                self._write_timeout.record(loop.time() - started_at, loop.time())
 
     @asynccontextmanager
     async def _slot(self, slots: asyncio.Semaphore) -> AsyncIterator[None]:
@@ -322,7 +345,7 @@ class KubernetesApi:
         if self._session is None:
             connector = aiohttp.TCPConnector(
                 ssl=self.access.tls if self.access.tls is not None else True,
-                limit=self.limits.requests + self.limits.watches,
+                limit=self.limits.requests + self.limits.writes + self.limits.watches,
                 socket_factory=_keepalive_socket,
             )
             self._session = aiohttp.ClientSession(

@@ -111,6 +111,21 @@ class Reason(StrEnum):
     )
     PARTITIONS_OFFLINE = "PartitionsOffline", "Start the broker that has an in-sync replica.", Effect.WAITING
     PARTITIONS_LOST = "PartitionsLost", "Accept the write-back that the Cluster offers.", Effect.BLOCKED
+    API_SERVER_UNREACHABLE = (
+        "ApiServerUnreachable",
+        "Check the broker's log, and the network between its node and the API server.",
+        Effect.WAITING,
+    )
+    LEASES_OVERDUE = (
+        "LeasesOverdue",
+        "Check a broker's log for throttling (429), failing admission webhooks and missing permissions.",
+        Effect.WARNING,
+    )
+    API_SERVER_SLOW = (
+        "ApiServerSlow",
+        "Check the admission webhooks and the load of the API server.",
+        Effect.WARNING,
+    )
     STORE_IS_OLDER = (
         "StoreIsOlder",
         "Start all brokers with their volumes; they write the newer state back.",

@@ -15,6 +15,7 @@ result with `patches`, which tests the original epochs, so that only one of two 
   (broker, generation) pairs. A log is *intact* if its broker still has the listed generation, and otherwise *replaced*.
 - An *incarnation* is one run of a broker's process. A restart changes it, even if the log is intact.
 - A *draining* broker is shutting down or cannot write to its disk, so partitions should stop depending on it.
+- A *disconnected* broker runs, but its Lease has expired. It serves its last roles, and may not learn of new ones.
 - The *bucket* is the object storage to which leaders upload records. A partition is *recovering* while the bucket may have
   records that its leader lacks.
 - A PartitionSet, or *slice*, is the stored object with the state of up to `SLICE_SIZE` partitions of one topic.
@@ -352,12 +353,18 @@ def may_join_isr(
     live: Live,
     high_watermark: int,
     epoch_start: int,
+    min_isr: int = 1,
+    disconnected: Collection[int] = (),
     rules: Rules = RULES,
 ) -> bool:
     """Whether the leader may add the follower to the ISR.
 
-    `epoch_start` is the first offset of the leader's epoch. A draining broker is about to stop and may not rejoin.
+    `epoch_start` is the first offset of the leader's epoch. A draining broker is about to stop and may not rejoin. A
+    `disconnected` broker may join only an ISR that is below its minimum, because the controller would remove it from any
+    other (`keep_disconnected`).
     """
+    if follower.broker_id in disconnected and len(state.isr) >= effective_min_isr(min_isr, state):
+        return False
     broker = live.get(follower.broker_id)
     return (
         follower.broker_id in state.replicas
@@ -377,11 +384,19 @@ def grow_isr(
     high_watermark: int,
     epoch_start: int,
     min_isr: int,
+    disconnected: Collection[int] = (),
     rules: Rules = RULES,
 ) -> PartitionState:
     """Add a follower to the ISR if `may_join_isr` allows it. The leader makes this decision."""
     if not may_join_isr(
-        state, follower, live=live, high_watermark=high_watermark, epoch_start=epoch_start, rules=rules
+        state,
+        follower,
+        live=live,
+        high_watermark=high_watermark,
+        epoch_start=epoch_start,
+        min_isr=min_isr,
+        disconnected=disconnected,
+        rules=rules,
     ):
         return state
     joined = ReplicaRef(follower.broker_id, follower.generation)
@@ -560,6 +575,51 @@ def react(
             new = shrink_isr(new, out_of_sync=leaving, min_isr=min_isr, rules=rules)
     # The steps above are stored as one change, so the partition epoch rises only once.
     return replace(election, state=replace(new, partition_epoch=state.partition_epoch + 1))
+
+
+def keep_disconnected(
+    state: PartitionState,
+    *,
+    live: Live,
+    serving: Live,
+    min_isr: int,
+    keep_all_followers: bool = False,
+    rules: Rules = RULES,
+) -> PartitionState | None:
+    """Return the next state of a partition that keeps its leader, or None if the caller must `react` instead.
+
+    `serving` holds the live and the disconnected brokers. `react` would treat the disconnected ones as dead. Here, a
+    disconnected follower stays in an ISR that needs it for its minimum size, or in any ISR with `keep_all_followers`. A
+    disconnected leader stays unless it has a successor.
+    """
+    if not has_valid_leader(state, serving, rules):
+        return None
+    minimum = effective_min_isr(min_isr, state)
+    if state.leader not in live:
+        return None if _has_successor(state, live, serving, minimum, rules) else state
+    if elect(state, live=live, min_isr=min_isr, rules=rules).state is not state:
+        return None  # The leader hands over, and a disconnected follower would not learn of the new leader.
+    members = _candidates(state, state.isr, serving, rules)
+    followers = [broker for broker in members if broker.broker_id not in live]
+    if not keep_all_followers:
+        live_count = len(members) - len(followers)
+        followers = followers[: max(0, minimum - live_count)]
+    staying = {**live, **{broker.broker_id: broker for broker in followers}}
+    return fence(state, live=staying, min_isr=min_isr, rules=rules)
+
+
+def _has_successor(state: PartitionState, live: Live, serving: Live, minimum: int, rules: Rules) -> bool:
+    """Whether a clean election would serve a partition's clients at least as well as its disconnected leader does.
+
+    That leader would not follow its successor. While the leader can commit records, the other brokers must therefore reach
+    the ISR's `minimum` on their own.
+    """
+    candidates = _candidates(state, (*state.isr, *state.elr), live, rules)
+    successor_count = sum(not broker.draining for broker in candidates)
+    can_commit = len(state.isr) >= minimum and all(
+        rules.generation_matches(ref, serving) for ref in state.isr
+    )
+    return successor_count >= (minimum if can_commit else 1)
 
 
 def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> PartitionState:

@@ -602,9 +602,27 @@ class ClusterView(ClusterCache):
         async with contextlib.aclosing(self._store.watch(kind, version)) as events:
             async for event in events:
                 if not is_checked:
-                    await self._check_store_is_current(kind)
+                    await self._check_despite_throttling(kind)
                     is_checked = True
                 yield event
+
+    async def _check_despite_throttling(self, kind: str) -> None:
+        """Run the guard's check for a watch, and retry it while the server throttles requests. Raises Unavailable.
+
+        The watch works, and replacing it would need a list, another check and another watch from the same server. A
+        `refresh` or the periodic list ends the wait.
+        """
+        backoff = Backoff(self._rng)
+        while True:
+            try:
+                await self._check_store_is_current(kind)
+            except Unavailable as error:
+                if error.retry_after_s is None:
+                    raise
+                logger.warning("changes of %s objects wait for a throttled request: %s", kind, error)
+                await asyncio.sleep(max(backoff.next_s(), error.retry_after_s))
+            else:
+                return
 
     def _apply_event(self, kind: str, event: Event) -> None:
         """Apply one event of a watch and notify the listeners. Raises `_FrozenError` if the guard rejects the event."""

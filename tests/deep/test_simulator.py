@@ -21,6 +21,7 @@ from tests.simulation.combined.mode import FEATURES
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
+from tests.simulation.combined.store_mutants import STORE_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
 from tests.simulation.mutants import MUTANTS
@@ -51,14 +52,20 @@ EXERCISED = {
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
 }
 MUTANTS_WITH_A_RULE = (
-    BUCKET_MUTANTS | COMBINED_MUTANTS | EXCUSE_MUTANTS | ROLLBACK_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
+    BUCKET_MUTANTS
+    | COMBINED_MUTANTS
+    | EXCUSE_MUTANTS
+    | ROLLBACK_MUTANTS
+    | SHARE_MUTANTS
+    | STORE_MUTANTS
+    | VOLUME_MUTANTS
 )
 ALWAYS_RUN = ("hung-disk-keeps-leading", "damaged-segment-uploaded", "lost-object-not-repaired")
 MUTANT_NAMES = sorted(
     {
         *ALWAYS_RUN,
         *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
-        *search.sample(BUCKET_MUTANTS | ROLLBACK_MUTANTS | VOLUME_MUTANTS, in_slice=1),
+        *search.sample(BUCKET_MUTANTS | ROLLBACK_MUTANTS | STORE_MUTANTS | VOLUME_MUTANTS, in_slice=1),
         *search.sample(COMBINED_MUTANTS, in_slice=2),
         *search.sample(EXCUSE_MUTANTS, in_slice=2),
         *search.sample(SHARE_MUTANTS, in_slice=2),

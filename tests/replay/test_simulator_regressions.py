@@ -31,7 +31,7 @@ def original_schedule(number: int) -> Schedule:
     """Return a combined schedule without the steps that were added after its seed had found a fault."""
     later = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset", "create-unclean-topic"}
     later |= {"elect-unclean", "enable-authorization", "deny-workers", "add-tenants"}
-    later |= {"share-tenant-topic", "claim-access", "overload", "contend"}
+    later |= {"share-tenant-topic", "claim-access", "overload", "contend", "impair-store", "long-impairment"}
     schedule = draw_combined(
         COMBINED_SEEDS + number,
         without=(BucketDamage, DeclaredConfigs, LostSets, Points, Seals, Status, UploadPauses, Volumes),

@@ -105,6 +105,7 @@ class ControllerHost:
             check_interval_s=1.0,
             on_pass=lambda duration_s, failed: self._check_decisions(),
             has_volumes=cluster.has_volumes,
+            probe=self._probe,
             **tenancy,
         )
         if users is not None:
@@ -112,6 +113,14 @@ class ControllerHost:
             process.spawn(users.run(), "users")
         self._reported_fallbacks = 0
         await self.controller.run()
+
+    async def _probe(self, lease: BrokerLease) -> bool:
+        """Stand in for a request to a broker's HTTP port. Without a response, it hangs until the controller's timeout."""
+        node, links = self.cluster.node(lease.broker_id), self.cluster.network.links
+        is_cut = links.is_cut(self.host, node.host) or links.is_cut(node.host, self.host)
+        if is_cut or node.process is None or node.process.paused:
+            await asyncio.Event().wait()
+        return node.ready and node.broker.incarnation == lease.incarnation
 
     def _check_decisions(self) -> None:
         """Report new fall-backs to a full decision, which would otherwise hide a wrong incremental one."""

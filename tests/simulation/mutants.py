@@ -13,6 +13,7 @@ from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
+from tests.simulation.combined.store_mutants import STORE_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Step
@@ -273,6 +274,7 @@ MUTANTS: dict[str, Mutant] = {
     **BUCKET_MUTANTS,
     **COMBINED_MUTANTS,
     **SHARE_MUTANTS,
+    **STORE_MUTANTS,
     **VOLUME_MUTANTS,
     **ROLLBACK_MUTANTS,
     **EXCUSE_MUTANTS,

@@ -4,6 +4,7 @@
 - A response is lost. The write takes effect, but the caller gets an unknown outcome.
 - A write is delayed. It takes effect after the caller has given up, whatever happened meanwhile.
 - A watch lags, ends, or finds that its history has expired.
+- The store works in part for one host (`Impairment`).
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import contextvars
 import random
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TypeVar
 
 from tests.simulation.network import Links
@@ -30,12 +32,27 @@ from strandline_cluster.store import (
     Test,
     Unavailable,
 )
+from strandline_cluster.write_timeout import WriteTimeout
 
 T = TypeVar("T")
 
 STORE_HOST = "store"
 TIMEOUT_S = 2.0
 MAX_LATE_S = 8.0
+SLOW_WRITE_S = 2 * TIMEOUT_S
+
+
+class Impairment(StrEnum):
+    """How the store fails one host, while it may serve the others."""
+
+    SLOW = "slow"
+    """Each write takes `SLOW_WRITE_S`, as with a webhook that hangs. It is dropped if the client gives up before."""
+    THROTTLED = "throttled"
+    """Each request is rejected with 429. Open watches continue."""
+    READ_ONLY = "read-only"
+    """Each write is rejected, as with a webhook that fails."""
+    UNREACHABLE = "unreachable"
+    """No packet arrives in either direction."""
 
 
 @dataclass(slots=True)
@@ -66,17 +83,18 @@ class StorePath:
         self.faults = faults
         self.lag_s = 0.0
         """The lag of this host's watches."""
+        self.impairment: Impairment | None = None
         self.neutral = contextvars.Context()
 
     @property
     def out(self) -> bool:
         """Whether requests arrive."""
-        return not self.links.is_cut(self.host, STORE_HOST)
+        return self.impairment is not Impairment.UNREACHABLE and not self.links.is_cut(self.host, STORE_HOST)
 
     @property
     def back(self) -> bool:
         """Whether responses arrive."""
-        return not self.links.is_cut(STORE_HOST, self.host)
+        return self.impairment is not Impairment.UNREACHABLE and not self.links.is_cut(STORE_HOST, self.host)
 
 
 class _Watcher:
@@ -98,6 +116,7 @@ class MemoryStore:
     def __init__(self, server: StoreServer, path: StorePath | None = None) -> None:
         self._server = server
         self._path = path
+        self._write_timeout = WriteTimeout(TIMEOUT_S)
         self._watchers: dict[_Watcher, None] = {}
         self._closed = False
         server.wakers[self._written] = None
@@ -167,13 +186,16 @@ class MemoryStore:
         rng = path.rng
         faults = path.faults
         if not path.out:
-            if writes and rng.random() < 0.5:
+            if writes and path.impairment is not Impairment.UNREACHABLE and rng.random() < 0.5:
                 self._land_later(path, operation)
             await asyncio.sleep(TIMEOUT_S)
             raise Unavailable("the cluster store does not answer")
         await asyncio.sleep(path.links.delay_s(path.host, STORE_HOST))
         if faults.away or (faults.refused and rng.random() < faults.refused):
             raise Unavailable("the cluster store is away")
+        self._reject_if_throttled()
+        if writes:
+            await self._admit_write(path)
         if writes and faults.late_write and rng.random() < faults.late_write:
             self._land_later(path, operation)
             await asyncio.sleep(TIMEOUT_S)
@@ -191,6 +213,21 @@ class MemoryStore:
             raise failure
         return result
 
+    def _reject_if_throttled(self) -> None:
+        if self._path is not None and self._path.impairment is Impairment.THROTTLED:
+            raise Unavailable("too many requests", retry_after_s=1.0)
+
+    async def _admit_write(self, path: StorePath) -> None:
+        """Reject or delay a write as an admission webhook does. The timeout is that of the real client."""
+        if path.impairment is Impairment.READ_ONLY:
+            raise Unavailable("a webhook has failed")
+        if path.impairment is Impairment.SLOW:
+            waited_s = min(SLOW_WRITE_S, self._write_timeout.seconds)
+            await asyncio.sleep(waited_s)
+            self._write_timeout.record(waited_s, path.loop.time())
+            if waited_s < SLOW_WRITE_S:
+                raise Unavailable("the write has timed out")
+
     def _land_later(self, path: StorePath, operation: Callable[[], object]) -> None:
         """Apply an abandoned write later, even if its sender has died."""
 
@@ -207,6 +244,7 @@ class MemoryStore:
     async def watch(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
         """See `ClusterStore.watch`."""
         check_kind(kind)
+        self._reject_if_throttled()
         if not (version.isascii() and version.isdigit()):
             raise Gone(f"{version!r} is no version of this store")
         position, restores = int(version), self._server.restores

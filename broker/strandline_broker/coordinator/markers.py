@@ -291,6 +291,7 @@ class MarkerSender:
     def _route(self, delivery: _Delivery, topic: TopicView) -> None:
         state = topic.partition(delivery.partition.partition)
         assert state is not None, "`_topics_of` returns only topics that have the partition"
+        state = self._view.successors.redirect(topic.topic_id, delivery.partition.partition, state)
         attempt = _Attempt(delivery, delivery.partition._replace(topic_id=topic.topic_id))
         awaits_upgrade = topic.deleting and self._view.format_version < FORMAT_5
         if state.leader == NO_LEADER or awaits_upgrade:

@@ -150,7 +150,7 @@ class ShareCoordinator:
 
     def leader_of(self, index: int) -> int:
         """Return the broker that leads a partition of the topic. Raises KafkaError(COORDINATOR_NOT_AVAILABLE)."""
-        state = self._view.partition(SHARE_GROUP_STATE, index)
+        state = self._view.routed_partition(SHARE_GROUP_STATE, index)
         if state is None or state.leader == NO_LEADER:
             raise KafkaError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{SHARE_GROUP_STATE}-{index} has no leader"

@@ -276,7 +276,7 @@ class TransactionCoordinator:
 
     def broker_of(self, transactional_id: str) -> int:
         """Return the broker that coordinates an id. Raises KafkaError(COORDINATOR_NOT_AVAILABLE)."""
-        state = self._view.partition(TRANSACTION_STATE, self.partition_of(transactional_id))
+        state = self._view.routed_partition(TRANSACTION_STATE, self.partition_of(transactional_id))
         if state is None or state.leader == NO_LEADER:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader")
         return state.leader

@@ -507,9 +507,20 @@ class LeaseThread:
                 needs_no_retry = await _try_renewal(keeper, store)
                 if needs_no_retry:
                     thread_renewed_at = now
+                    await _yield_to_keeper(pulse, self._loop.time() - now, interval_s)
         finally:
             if store is not None:
                 await store.close()
+
+
+async def _yield_to_keeper(pulse: Pulse, write_s: float, interval_s: float) -> None:
+    """Pause after a renewal that took `write_s`, if the keeper is late only because the store is slow.
+
+    The API server restarts a write whose object has changed meanwhile. Slow renewals without a pause could thus keep the
+    keeper's writes from ever completing, and only those announce changes such as `draining`.
+    """
+    if write_s > interval_s and not pulse.unresponsive_s(asyncio.get_running_loop().time()):
+        await asyncio.sleep(write_s)
 
 
 async def _try_renewal(keeper: LeaseKeeper, store: ClusterStore) -> bool:

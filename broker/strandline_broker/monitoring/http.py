@@ -1,4 +1,4 @@
-"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` and `/v1/{deliveries,partitions,problems,storage,tiers}`.
+"""The HTTP port: `/healthz`, `/readyz`, `/metrics` and `/v1/{deliveries,identity,partitions,problems,storage,tiers}`.
 
 `/` serves the web front end (`monitoring.assets`), which displays `/v1/overview` and `/v1/topics/NAME` (see
 `monitoring.overview`). No route returns records or ACLs.
@@ -151,6 +151,7 @@ class HttpServer:
         app.router.add_get("/metrics", self._show_metrics)
         app.router.add_get("/v1/partitions", self._show_partitions)
         app.router.add_get("/v1/deliveries", self._show_deliveries)
+        app.router.add_get("/v1/identity", self._show_identity)
         app.router.add_get("/v1/problems", self._show_problems)
         app.router.add_get("/v1/storage", self._show_storage)
         app.router.add_get("/v1/tiers", self._show_tiers)
@@ -263,6 +264,11 @@ class HttpServer:
     async def _healthz(self, _: web.Request) -> web.Response:
         """Respond unconditionally. Any response proves that the process and its event loop are alive."""
         return web.Response(text="ok\n")
+
+    async def _show_identity(self, _: web.Request) -> web.Response:
+        """Name this process, so that the operator can tell that the holder of an overdue Lease is still running."""
+        identity = {"broker": self._broker.config.broker_id, "incarnation": self._broker.incarnation}
+        return web.json_response(identity, headers=_RESPONSE_HEADERS)
 
     async def _readyz(self, _: web.Request) -> web.Response:
         reasons = await self._reasons.get()

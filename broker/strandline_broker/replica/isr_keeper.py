@@ -70,8 +70,8 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
-WRITE_TIMEOUT_S = 10.0
-"""After this long without a response, the outcome of a write counts as unknown."""
+WRITE_TIMEOUT_S = 40.0
+"""After this long without a response, the outcome of a write counts as unknown. The store's own limits are shorter."""
 RETRY_MAX_S = 1.0
 """The longest backoff after a round has failed."""
 WRITE_CONCURRENCY = 4
@@ -243,10 +243,11 @@ class IsrKeeper:
         led = self._led_among(keys)
         if keys is None:
             self._led_count = len(led)
+        stale = self._view.stale_brokers()
         for key, partition in led:
             if key in self._writing or partition.leadership is None:
                 continue
-            decision = self._decide(key, partition, partition.leadership, live)
+            decision = self._decide(key, partition, partition.leadership, live, stale)
             if decision is not None:
                 slice_, state = decision
                 _, index = key
@@ -332,7 +333,12 @@ class IsrKeeper:
         return all(write.result() for write in writes)
 
     def _decide(
-        self, key: PartitionId, partition: Partition, leadership: Leadership, live: Live
+        self,
+        key: PartitionId,
+        partition: Partition,
+        leadership: Leadership,
+        live: Live,
+        stale: Collection[int],
     ) -> tuple[PartitionSet, PartitionState] | None:
         """Choose the next change of a led partition, and register it as an attempt.
 
@@ -353,7 +359,7 @@ class IsrKeeper:
             return None  # the store has a change that the view does not show yet
         self._forget_settled_writes(key, leadership)
 
-        new = self._resize_isr(partition, leadership, live, slice_.min_insync_replicas)
+        new = self._resize_isr(partition, leadership, live, stale, slice_.min_insync_replicas)
         if new is state:
             new = _requested_change(partition, leadership, live)
         if new is not state:
@@ -379,7 +385,7 @@ class IsrKeeper:
             self._unknown_outcomes[key] = unsettled
 
     def _resize_isr(
-        self, partition: Partition, leadership: Leadership, live: Live, min_isr: int
+        self, partition: Partition, leadership: Leadership, live: Live, stale: Collection[int], min_isr: int
     ) -> PartitionState:
         """Return the state without the members that must leave or, if there are none, with the followers that may join."""
         state, high_watermark, now = leadership.state, partition.high_watermark, self._clock.monotonic()
@@ -389,6 +395,8 @@ class IsrKeeper:
         removable = removable_followers(state, live=live, min_isr=min_isr)
         if removable:
             return shrink_isr(state, out_of_sync=removable, min_isr=min_isr)
+        # A stale Lease says something about a follower only while this leader can renew its own Lease.
+        disconnected = () if state.leader in stale else stale
         grown = state
         for follower in leadership.offer_joins(live, high_watermark, now):
             if _must_await_repair(partition, state, follower.broker_id):
@@ -400,6 +408,7 @@ class IsrKeeper:
                 high_watermark=high_watermark,
                 epoch_start=leadership.epoch_start,
                 min_isr=min_isr,
+                disconnected=disconnected,
             )
         return grown
 

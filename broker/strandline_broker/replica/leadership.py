@@ -24,8 +24,9 @@ applied it, so broker 3 could be elected at any moment. From the attempt on, no 
 - Its log end has reached both the high watermark and the first offset of this epoch.
 - Its broker is live, is not draining, and announces the log generation with which the follower fetched.
 - It has fetched within the last `JOIN_WITHIN_S`, and at least once since it was last removed from the ISR.
-- Its rejoin backoff has expired. A broker that is cut off only from the store keeps fetching, so the controller removes
-  it and the leader adds it again. Each such cycle costs two writes to the store, and the backoff limits their rate.
+- Its broker renews its Lease, or the ISR is below its minimum size (`transitions.may_join_isr`).
+- Its rejoin backoff has expired. If the controller takes a fetching broker for dead, the controller removes it and the
+  leader adds it again. Each such cycle costs two writes to the store, and the backoff limits their rate.
 
 **Leaving the ISR.** The leader removes a member that has not caught up for `replica.lag.time.max.ms`, and immediately
 removes a member that lacks committed records. `Leadership.lagging` has the details.
@@ -357,6 +358,22 @@ class Leadership:
         if follower.log_end == leader_end:
             return False
         return now - max(follower.caught_up_at, self.began_at) > lag_max_s
+
+    def absent_followers(self, leader_end: int, *, behind_since: float, idle_since: float) -> list[int]:
+        """Return the other replicas that have stopped fetching.
+
+        A follower that lacks records must have fetched after `behind_since`, and any other after `idle_since`.
+        """
+        absent = []
+        for broker_id in self.state.replicas:
+            if broker_id == self._own.broker_id:
+                continue
+            follower = self.followers.get(broker_id)
+            fetched_at = follower.fetched_at if follower is not None else self.began_at
+            is_idle = follower is not None and follower.log_end >= leader_end
+            if fetched_at < (idle_since if is_idle else behind_since):
+                absent.append(broker_id)
+        return absent
 
     def low_watermark(self, own_start: int, live: Collection[int]) -> int:
         """Return the lowest log start offset among the replicas, or -1 while one of them has not reported its own.

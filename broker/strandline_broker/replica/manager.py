@@ -400,9 +400,9 @@ class ReplicaManager:
         return isinstance(key, str) or not self._view.is_deleted(UUID(bytes=key))
 
     def current_leader(self, key: str | bytes, index: int) -> tuple[int, int] | None:
-        """Return (leader id, leader epoch) from the cluster state, for the leader hint of KIP-951."""
+        """Return the newest known (leader id, leader epoch), for the leader hint of KIP-951."""
         topic = self._topic_view(key)
-        state = topic.partition(index) if topic is not None else None
+        state = self._view.routed_partition(topic.topic_name, index) if topic is not None else None
         return (state.leader, state.leader_epoch) if state is not None else None
 
     def _topic_view(self, key: str | bytes) -> TopicView | None:
@@ -622,7 +622,7 @@ class ReplicaManager:
         self._opens_logs = False
 
     def resign_deposed(self) -> None:
-        """Stop leading partitions that have a later epoch in a cluster state that cannot be persisted.
+        """Stop leading partitions that have a later epoch, in a state that is not persisted or at another broker.
 
         Giving up leadership is safe without a record on disk. All other changes wait until the state is persisted.
         """
@@ -632,7 +632,7 @@ class ReplicaManager:
             if (
                 partition.leadership is not None
                 and state is not None
-                and state.leader_epoch > partition.leader_epoch
+                and self._view.successors.redirect(*key, state).leader_epoch > partition.leader_epoch
             ):
                 partition.step_down()  # `resign` alone would forget the ISR changes attempted in this epoch
                 logger.info(

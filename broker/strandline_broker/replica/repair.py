@@ -52,7 +52,6 @@ from strandline_broker.replica.good_copies import (
     read_replacement,
     restored_header,
 )
-from strandline_broker.replica.isr_keeper import WRITE_TIMEOUT_S
 from strandline_broker.replica.refill import Refill
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.repeated_reads import RepeatedReads
@@ -80,6 +79,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_LEAVE_ISR_TIMEOUT_S: Final = 10.0
+"""No partition changes its role during this write, so the repair gives up on a slow cluster store and retries later."""
 RETRY_FIRST_S: Final = 0.5
 RETRY_MAX_S: Final = 30.0
 """The delay between two attempts to repair a log starts at `RETRY_FIRST_S`, and doubles up to this limit."""
@@ -491,7 +492,7 @@ class Repairs(DamageWatcher):
         partition_set, state = change
         patch = patch_partitions(partition_set, {partition.index: state})
         try:
-            async with asyncio.timeout(WRITE_TIMEOUT_S):
+            async with asyncio.timeout(_LEAVE_ISR_TIMEOUT_S):
                 await self._store.patch_if(
                     PARTITION_SET,
                     partition_set.name,

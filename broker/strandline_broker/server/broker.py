@@ -282,6 +282,11 @@ class Broker:
         return self._bucket_services.points if self._bucket_services is not None else None
 
     @property
+    def incarnation(self) -> str:
+        """The id of this run of the process, which holds the broker's Lease."""
+        return self._volume.incarnation
+
+    @property
     def own_ref(self) -> ReplicaRef:
         """This broker's id and log generation, as they appear in ISRs."""
         return ReplicaRef(self.config.broker_id, self._volume.identity.generation)
@@ -651,6 +656,7 @@ class Broker:
         self.tasks.keep(self._retire)
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
+        self.tasks.keep(self.replication.successor_watch.run)
         if self._bucket_services is not None:
             self._bucket_services.start(self._registration, self._volume, self.disk_threads)
         upkeep = Upkeep(

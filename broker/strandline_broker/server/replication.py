@@ -8,6 +8,7 @@
 | `fetchers` | fetches from the leaders of the partitions that this broker follows |
 | `handler` | serves the fetches of this broker's followers |
 | `keeper` | changes the ISRs of the partitions that this broker leads |
+| `successor_watch` | learns of elections from other brokers while the cluster store is unavailable |
 | `throttles`, `copying` | limit the rate of replicas that catch up, as configured or adaptively |
 | `admission` | lets a new replica fetch only if it fits on the volume |
 
@@ -34,6 +35,7 @@ from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.replica.throttle import FOLLOWER_REPLICAS, LEADER_REPLICAS, ReplicationThrottle
 from strandline_broker.server.copy_admission import CopyAdmission
+from strandline_broker.server.successor_watch import SuccessorWatch
 from strandline_cluster.model import ReplicaRef
 from strandline_cluster.transitions import effective_min_isr, is_available_without, removable_followers
 
@@ -294,6 +296,7 @@ class Replication:
         self.replicas.on_created = self.admission.note_created
         self.keeper = self._make_isr_keeper(store, disk, clock, rng, run_blocking)
         self.handler = self._make_handler(clock, rng)
+        self.successor_watch = SuccessorWatch(config, view, self.replicas, self.fetchers.connect, clock)
 
     def _make_isr_keeper(
         self,

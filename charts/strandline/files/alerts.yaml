@@ -76,6 +76,17 @@ groups:
           summary: "Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} will delete records earlier: {{ $labels.topic }} {{ $labels.change }}"
           description: "The change takes effect at {{ $value | humanizeTimestamp }}. If it is a mistake, revert it before then."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/topics.md#delay-a-shorter-retention
+      - alert: StrandlineApiServerImpaired
+        expr: >-
+          max by (object_namespace, name, type)
+          (strandline_operator_condition{kind="Cluster", status="True", type=~"ApiServerUnreachable|ApiServerSlow|LeasesOverdue"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The API server works only in part for Cluster {{ $labels.object_namespace }}/{{ $labels.name }}: {{ $labels.type }}"
+          description: "Producing and consuming continue, but a failover may be slow or impossible. Do not restart the brokers."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-api-server-works-only-in-part
       - alert: StrandlineStoreIsOlder
         expr: >-
           max by (object_namespace, name)

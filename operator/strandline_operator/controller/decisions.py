@@ -8,7 +8,7 @@ decide the same, and the preconditions of each write let only one of them succee
 The rules themselves are in other modules. This module calls them in the following order:
 
 1. A recovery from an outdated store, or else elections for partitions that lost a broker. If either has work, the rest
-   waits for a later pass.
+   waits for a later pass. Only the Cluster's status has a deadline that elections cannot postpone.
 2. The ClusterState, and topics whose PartitionSets have disappeared (*losses*).
 3. The Topics, and then the internal topics.
 4. Scaling, reassignments and preferred leaders, and the suspension of the cluster.
@@ -69,6 +69,7 @@ from strandline_operator.controller.rollback.recovery import (
     recovery_statuses,
 )
 from strandline_operator.controller.runtime.work_queue import Key
+from strandline_operator.controller.status.api_server import api_server_problems
 from strandline_operator.controller.status.bucket_conditions import bucket_findings, bucket_notices
 from strandline_operator.controller.status.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.status.crd_problems import crd_problems, first_start_obstacle
@@ -183,6 +184,8 @@ class Decision:
     # Whether `actions` purge a deleted topic before its grace period ends, to free a full disk. The loop then waits a while
     # before it allows another early purge.
     purges_early: bool = False
+    # Whether the Cluster's status was not computed, because elections come first.
+    postpones_status: bool = False
     # A Rebalance that has no plan yet. Planning can be slow and must not delay elections, so the caller does it separately.
     unplanned: Rebalance | None = None
     # The replication factors that topics are moving to, by topic id. A plan must assume them.
@@ -202,7 +205,8 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     # A hold or a suspension limits what may be done. Both adjust the world, so the steps below see the restricted inputs.
     world = suspension.restrict(hold.restrict(world))
     has_elections = not world.suspension.is_stopped
-    names, cache = _select_topics(world, previous or DecisionCache())
+    previous = previous or DecisionCache()
+    names, cache = _select_topics(world, previous)
     examined = _sets_named(world, names)
 
     # Clients wait for elections, so the rest of the decision is left to the next pass.
@@ -211,10 +215,33 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         if urgent_elections:
             # The selected topics were not examined in this pass, so the next one must do it.
             cache.pending = names
-            return Decision(actions=[*urgent_elections], quiet=False, cache=cache)
+            decision = Decision(
+                [*urgent_elections], quiet=False, postpones_status=not world.is_status_due, cache=cache
+            )
+            if world.is_status_due:
+                _add_overdue_status(world, previous, decision)
+            return decision
     if lost_topics.is_write_back_due(world):
         return Decision([begin_recovery(world, LostPhase.FREEZING)], quiet=False)
+    return _decide_routine(world, names, examined, cache, has_elections=has_elections)
 
+
+def _add_overdue_status(world: World, previous: DecisionCache, decision: Decision) -> None:
+    """Add the Cluster's status to a decision that has only elections.
+
+    The status needs the problems that the other steps find. Those steps therefore run, and their writes are discarded.
+    """
+    world = replace(world, defer_topic_statuses=True)
+    names, scratch = _select_topics(world, previous)
+    routine = _decide_routine(world, names, _sets_named(world, names), scratch, has_elections=False)
+    decision.statuses = [status for status in routine.statuses if status.patch.kind == CLUSTER]
+    decision.cache.losses = scratch.losses  # The control loop confirms a loss before it writes the status.
+
+
+def _decide_routine(
+    world: World, names: set[str], examined: list[TopicSets], cache: DecisionCache, *, has_elections: bool
+) -> Decision:
+    """Run steps 2 to 6 for the topics in `names`, which are stored as `examined`, and fill `cache`."""
     decision = Decision(_decide_cluster_state(world), cache=cache)
     placer = Placer(world)
     _decide_losses(world, names, decision)
@@ -591,6 +618,7 @@ def _shared_inputs(world: World) -> object:
         (state.broker_configs, state.leaving) if state else None,
         (state.retention_period, state.approved_defaults) if state else None,
         world.live,
+        (world.disconnected, world.is_store_impaired),
         (world.health.is_known, world.health.silent),
         world.awaited,
         world.settled,
@@ -688,6 +716,7 @@ def _decide_cluster_status(
     # If several problems have the same effect, the conditions name the first of them.
     problems = [
         *_config_problems(world),
+        *api_server_problems(world),
         *platform_problems(world),
         *restore.problems(world),
         *lost_topics.cluster_problems(world, cache.losses),

@@ -368,6 +368,14 @@ class World:
     state: ClusterState | None = None
     # The brokers that may lead and follow.
     live: tuple[BrokerIdentity, ...] = ()
+    # The brokers that respond although their Leases have expired. They are not `alive`, but still serve their last roles.
+    disconnected: tuple[BrokerIdentity, ...] = ()
+    # Whether most brokers cannot renew their Leases in time. They may not learn of new roles either.
+    is_store_impaired: bool = False
+    # Whether a recent write of this controller was slow.
+    has_slow_writes: bool = False
+    # Whether elections have postponed the Cluster's status for so long that this decision must include it.
+    is_status_due: bool = False
     # The number of Leases that have not been released.
     known_brokers: int = 0
     # The addresses and the image that the platform reports. `bootstrap` is empty until its first report.
@@ -507,6 +515,11 @@ class World:
     def live_by_id(self) -> Mapping[int, BrokerIdentity]:
         """The brokers that may lead, by id."""
         return {broker.broker_id: broker for broker in self.live}
+
+    @cached_property
+    def serving_by_id(self) -> Mapping[int, BrokerIdentity]:
+        """The live and the disconnected brokers, by id."""
+        return {broker.broker_id: broker for broker in (*self.live, *self.disconnected)}
 
     @cached_property
     def usable(self) -> tuple[BrokerIdentity, ...]:

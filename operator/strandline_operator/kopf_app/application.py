@@ -38,6 +38,7 @@ from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.runtime.lease_monitor import Observation
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.manager import Environment, build_controllers
+from strandline_operator.controller.runtime.writer import SLOW_ELECTION_CONCURRENCY
 from strandline_operator.kopf_app.crd_check import CrdCheck
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster
@@ -81,10 +82,13 @@ class Application:
             self._client, lambda namespace: KubernetesStore(self._api, namespace), self.events, self._rng
         )
         self._lock = OperatorLock(self._client, settings.own_namespace, settings.identity, time.monotonic)
-        # The standby needs one watch for each Cluster, so it has its own connections with a higher limit.
-        self._standby_api = KubernetesApi(access, ApiLimits(watches=MAX_CLUSTERS))
+        # The standby needs two watches for each Cluster, so it has its own connections with a higher limit.
+        self._standby_api = KubernetesApi(access, ApiLimits(watches=2 * MAX_CLUSTERS))
         self._standby = Standby(
-            self._client, partial(KubernetesStore, self._standby_api), settings.namespace, time.monotonic
+            KubernetesClient(self._standby_api),
+            partial(KubernetesStore, self._standby_api),
+            settings.namespace,
+            time.monotonic,
         )
         self.metrics = OperatorMetrics()
         self.metrics.track_orphans(self.orphans.rejected)
@@ -162,7 +166,9 @@ class Application:
         ended = asyncio.Event()
         self._daemon_ended[namespace, name] = ended
         # Each Cluster has its own connections, so that its watches cannot exhaust those of other Clusters.
-        api = KubernetesApi(self._access, ApiLimits(watches=_MAX_WATCHES_PER_CLUSTER))
+        api = KubernetesApi(
+            self._access, ApiLimits(writes=SLOW_ELECTION_CONCURRENCY, watches=_MAX_WATCHES_PER_CLUSTER)
+        )
         self.metrics.add_cluster(namespace, name)
         try:
             operation = ClusterOperation(

@@ -7,12 +7,16 @@ clocks and ignore the timestamps in the Lease, so the nodes' clocks need not agr
 The lock only avoids duplicate work. Two operators can safely run at once (invariant 2 of the design), so the holder need
 not give up when it cannot renew. It continues while the API server is unavailable, and stops only when it finds another
 identity in the Lease.
+
+A slow API server delays the renewals. The holder therefore waits long for each write, and adds the time of its slowest
+recent write to the duration in the Lease.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -20,6 +24,7 @@ from typing import Any, Final
 from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import Object
 from strandline_cluster.store import Unavailable
+from strandline_cluster.write_timeout import SLOW_WRITE_TIMEOUT_S
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
@@ -29,10 +34,12 @@ LEASE_NAME: Final = "strandline-operator"
 # (10 s), so that a standby has taken over by the time the broker's partitions need new leaders.
 DURATION_S: Final = 8.0
 RENEW_INTERVAL_S: Final = 2.0
-# A waiter honours the duration that the holder has written into the Lease, up to this limit. The limit suits earlier
-# versions of the operator, which write 15 s and renew every 5 s.
-_MAX_DURATION_S: Final = 15.0
+# A waiter honours the duration that the holder has written into the Lease, up to this limit.
+_MAX_DURATION_S: Final = DURATION_S + SLOW_WRITE_TIMEOUT_S
+# The number of recent writes whose times lengthen the duration.
+_TIMED_WRITES: Final = 5
 _POLL_INTERVAL_S: Final = 1.0
+_RELEASE_TIMEOUT_S: Final = 5.0
 
 
 class Waiter:
@@ -74,6 +81,7 @@ class OperatorLock:
         # Whether this process has acquired the Lease or has seen another holder. Either shows that it can reach the
         # Lease and could take over, so the readiness probe reports this value.
         self.joined = False
+        self._write_times_s: deque[float] = deque(maxlen=_TIMED_WRITES)
 
     async def acquire(self) -> None:
         """Wait until this process holds the Lease."""
@@ -138,14 +146,19 @@ class OperatorLock:
         """
         version = lease["metadata"]["resourceVersion"]
         patch = {"metadata": {"resourceVersion": version}, "spec": self._spec(holder)}
+        # A renewal that timed out and started again could lose against a waiter's write. A release must not delay the exit.
+        timeout_s = SLOW_WRITE_TIMEOUT_S if holder else _RELEASE_TIMEOUT_S
+        started_at = self._monotonic()
         try:
-            await self._client.merge("Lease", self._namespace, LEASE_NAME, patch)
+            await self._client.merge("Lease", self._namespace, LEASE_NAME, patch, timeout_s=timeout_s)
         except ApiRejection as rejection:
             if rejection.code in (404, 409):
                 return False
             raise
+        self._write_times_s.append(self._monotonic() - started_at)
         return True
 
     def _spec(self, holder: str) -> dict[str, Any]:
         now = datetime.now(tz=UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-        return {"holderIdentity": holder, "leaseDurationSeconds": round(DURATION_S), "renewTime": now}
+        duration_s = int(DURATION_S + max(self._write_times_s, default=0.0))
+        return {"holderIdentity": holder, "leaseDurationSeconds": duration_s, "renewTime": now}

@@ -177,6 +177,9 @@ class RollingUpdate:
         # After a restore of etcd, the stored partitions may be outdated and cannot show that a restart is safe.
         if is_serving and is_store_older(view.state, view.leases):
             outcome = Wait("brokers are not restarted until the cluster's state is recovered")
+        elif is_serving and self._controller.is_store_impaired:
+            # The broker could neither hand over its partitions nor register again.
+            outcome = Wait("brokers are not restarted until they can renew their Leases at the API server")
         match outcome:
             case Restart():
                 if changed_by_operator(stateful_set):

@@ -6,7 +6,8 @@ wait for the operator's Lease to expire and then for the broker's. The broker's 
 periods together.
 
 The standby therefore runs a `LeaseMonitor` for every Cluster, and writes nothing. After the takeover, each Cluster's new
-controller calls `hand_over` and continues from what that monitor has seen.
+controller calls `hand_over` and continues from what that monitor has seen. The standby also watches the pods, for the
+addresses of its probes. Without probes, it would hand over wrong verdicts after an outage of the API server.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -21,13 +23,15 @@ from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, LEASE
 from strandline_cluster.store import ClusterStore, Unavailable
 from strandline_cluster.view import ClusterView
+from strandline_operator.controller.runtime.broker_probe import http_probe
 from strandline_operator.controller.runtime.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.kopf_app.orphans import ClusterKey
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.pods import PodWatcher
 
 logger = logging.getLogger(__name__)
 
-# The number of Clusters that a standby watches, with one watch request each. Any further Cluster works too, but its
+# The number of Clusters that a standby watches, with two watch requests each. Any further Cluster works too, but its
 # failover takes one more Lease duration after a takeover.
 MAX_CLUSTERS: Final = 1_000
 # The interval at which the standby lists the Clusters to find new and deleted ones.
@@ -99,11 +103,20 @@ class Standby:
             self._watched.pop(key).task.cancel()
         for namespace, name in sorted(keys - self._watched.keys()):
             view = ClusterView(self._open_store(namespace), name, kinds=(LEASE,))
-            monitor = LeaseMonitor(view, self._monotonic)
-            self._watched[namespace, name] = _Watched(monitor, group.create_task(_watch(monitor, view)))
+            pods = PodWatcher(
+                self._client,
+                namespace,
+                name,
+                on_change=lambda: None,
+                on_ended=lambda *_: None,
+                rng=random.SystemRandom(),
+            )
+            monitor = LeaseMonitor(view, self._monotonic, probe=http_probe(pods.http_endpoint))
+            self._watched[namespace, name] = _Watched(monitor, group.create_task(_watch(monitor, view, pods)))
 
 
-async def _watch(monitor: LeaseMonitor, view: ClusterView) -> None:
+async def _watch(monitor: LeaseMonitor, view: ClusterView, pods: PodWatcher) -> None:
     async with asyncio.TaskGroup() as group:
         group.create_task(monitor.run())
         group.create_task(view.run())
+        group.create_task(pods.run())

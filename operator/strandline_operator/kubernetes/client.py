@@ -236,7 +236,9 @@ class KubernetesClient:
         )
         return stored
 
-    async def merge(self, kind: str, namespace: str, name: str, patch: Object) -> Object:
+    async def merge(
+        self, kind: str, namespace: str, name: str, patch: Object, *, timeout_s: float | None = None
+    ) -> Object:
         """Apply a JSON merge patch (RFC 7396), and return the changed object.
 
         If the patch includes `metadata.uid` or `metadata.resourceVersion`, the server rejects it unless the stored
@@ -248,6 +250,7 @@ class KubernetesClient:
             query={"fieldManager": FIELD_MANAGER},
             body=orjson.dumps(patch),
             content_type=_MERGE_PATCH,
+            timeout_s=timeout_s,
         )
         return merged
 

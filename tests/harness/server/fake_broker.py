@@ -70,6 +70,7 @@ def fake_broker(*partitions: Any) -> Any:
         quotas=SimpleNamespace(delays={(Limit.PRODUCE, Entity("alice", DEFAULT)): 4}),
         own_ref=ReplicaRef(0, 7),
         cluster_id="abc",
+        incarnation="first-run",
         ready=True,
         clock=ManualClock(),
         view=view,

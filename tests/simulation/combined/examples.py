@@ -22,6 +22,7 @@ from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
+from tests.simulation.combined.impaired_store import ONE_BROKER, ImpairedStore
 from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import fixed_schedule
@@ -136,11 +137,16 @@ _ROLLBACKS = fixed_schedule(
     step(7.0, "restore-volume", node=2, age=1.0, how="kill", others_down=0),
     restore_store(12.0, "recreate", again_in="Writing"),
 )
+_IMPAIRED_STORE = fixed_schedule(
+    step(2.0, "impair-store", how="unreachable", party=ONE_BROKER, lasts=9.0),
+    step(8.0, "long-impairment", how="throttled", party="brokers", kills=False),
+)
 _TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_TOPIC,))
 _LETTERS = SHARE_MUTANTS["archived-without-letter"].schedule
 _DECLARED = dataclasses.replace(_LETTERS, steps=(step(0.1, "declare-group-configs"), *_LETTERS.steps))
 
 EXAMPLES = {
+    "impaired store": Example((ImpairedStore,), _IMPAIRED_STORE),
     "typo": Example((RetentionGrace,), _TYPO),
     "logs": Example(
         (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Seals, Suspension, Records),

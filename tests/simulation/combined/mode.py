@@ -25,6 +25,7 @@ from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
+from tests.simulation.combined.impaired_store import ImpairedStore
 from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.moves import Moves
@@ -87,6 +88,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Access,
     Tenants,
     Flush,
+    ImpairedStore,
     Status,
     Volumes,
     ColdPages,

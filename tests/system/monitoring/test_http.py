@@ -378,6 +378,14 @@ def test_a_failed_log_reports_its_cause() -> None:
     assert (row["role"], row["problem"]) == ("failed", "disk gone")
 
 
+def test_the_identity_names_the_process() -> None:
+    async def main() -> None:
+        async with serving(fake_broker()) as http, http.get("/v1/identity") as response:
+            assert await response.json() == {"broker": 0, "incarnation": "first-run"}
+
+    run(main())
+
+
 def test_how_full_the_disk_is_as_metrics_and_json() -> None:
     async def main() -> None:
         broker = fake_broker()

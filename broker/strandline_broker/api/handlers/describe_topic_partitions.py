@@ -79,7 +79,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         start = first_partition if name == first_topic else 0
         partition_count = topic.partition_count + len(omitted_partitions(broker.view, topic))
         end = min(start + remaining_partitions, partition_count)
-        states = ((number, topic.partition(number)) for number in range(start, end))
+        states = ((number, broker.view.routed_partition(name, number)) for number in range(start, end))
         rows.append(
             {
                 "error_code": ErrorCode.NONE,

@@ -81,7 +81,7 @@ def _authorize(broker: BrokerApi, request: Request, key_type: int, key: str) -> 
 def _coordinator_id(broker: BrokerApi, version: int, key_type: int, key: str) -> int:
     """Return the id of the broker that coordinates a key, or NO_LEADER. Raises KafkaError."""
     if key_type == _GROUP:
-        state = broker.view.partition(CONSUMER_OFFSETS, broker.groups.partition_of(key))
+        state = broker.view.routed_partition(CONSUMER_OFFSETS, broker.groups.partition_of(key))
         return state.leader if state is not None else NO_LEADER
     if key_type == _TRANSACTION:
         if not transaction_version(broker.view):

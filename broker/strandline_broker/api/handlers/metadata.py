@@ -335,8 +335,9 @@ class MetadataHandler:
         self._errors: ErrorCounts = Counter() if errors is None else errors
         self._auto_creation = AutoCreation(broker)
         self._caches: dict[_CacheKey, _Cache] = {}
-        # The version of the cluster view, and its stale brokers, for which the caches are valid.
+        # The versions of the cluster view and of its successors, and its stale brokers, for which the caches are valid.
         self._view_version = -1
+        self._successors_version = 0
         self._stale: frozenset[int] = frozenset()
         # The requests with deferred topics. Each mutes its connection, so the connection limit also limits them.
         self._deferred_tasks: set[asyncio.Task[None]] = set()
@@ -403,11 +404,13 @@ class MetadataHandler:
         """Invalidate the cached bytes that are outdated, and return the cache for a request."""
         view = self._broker.view
         stale = view.stale_brokers()
-        if stale != self._stale or len(self._caches) >= _MAX_CACHES:
+        have_successors_changed = view.successors.version != self._successors_version
+        if stale != self._stale or have_successors_changed or len(self._caches) >= _MAX_CACHES:
             self._caches.clear()
         elif view.version != self._view_version:
             self._forget(view.changed_since(self._view_version))
         self._view_version, self._stale = view.version, stale
+        self._successors_version = view.successors.version
         cache = self._caches.get(builder.key)
         if cache is None:
             own_id = self._broker.config.broker_id
@@ -527,7 +530,9 @@ class _ResponseBuilder:
         return self._finish_topic(cache, topic, rows, allowed)
 
     def _encode_partitions(self, cache: _Cache, topic: TopicView) -> Iterator[bytes]:
-        for index, state in topic.partitions():
+        successors = self.broker.view.successors
+        for index, stored in topic.partitions():
+            state = successors.redirect(topic.topic_id, index, stored)
             # The description is shared between partitions, so it lacks the index.
             error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
             yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))

@@ -81,7 +81,8 @@ class Elections:
                     new = election.state
                     if new is not state:
                         elections[number] = election
-                if new is state and state.leader in live:
+                # Brokers might not learn of a voluntary change while the store is impaired.
+                if new is state and state.leader in live and not self._world.is_store_impaired:
                     new = self._advance(sets, slice_, number, state)
                 if new is not state:
                     changed[number] = new
@@ -254,6 +255,18 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
     if awaited_replicas and not any(transitions.RULES.generation_matches(ref, live) for ref in state.isr):
         # No in-sync replica is alive, but an awaited broker may still bring the records back.
         return transitions.Election(state, transitions.ElectionResult.UNCHANGED)
+    if world.disconnected:
+        kept = transitions.keep_disconnected(
+            state,
+            live=live,
+            serving=world.serving_by_id,
+            min_isr=slice_.min_insync_replicas,
+            keep_all_followers=world.is_store_impaired,
+        )
+        if kept is not None:
+            return transitions.Election(
+                state if awaited_replicas else kept, transitions.ElectionResult.UNCHANGED
+            )
     # While a suspended cluster starts again, a missing in-sync replica is more likely slow than lost. An unclean election
     # would lose records needlessly, so the topic's setting is ignored during that time.
     is_unclean_configured = slice_.unclean_leader_election and not world.suspension.brokers
@@ -366,6 +379,10 @@ class LeaderBalance:
         elif self._stable_since is None or brokers != self._brokers:
             self._stable_since = now
         self._brokers = brokers
+
+    def interrupt(self) -> None:
+        """Treat the brokers as unstable, so that the wait starts again at the next `observe`."""
+        self._stable_since = None
 
     def wait_s(self, now: float, stable_s: float) -> float | None:
         """Return the seconds until the next batch may return, or None while a broker is missing or draining.

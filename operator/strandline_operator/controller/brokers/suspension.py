@@ -85,7 +85,15 @@ def restrict(world: World) -> World:
     """
     suspension = world.suspension
     if suspension.is_stopped:
-        return replace(world, live=(), storage={}, full_brokers=frozenset(), settled=False, gathered=False)
+        return replace(
+            world,
+            live=(),
+            disconnected=(),
+            storage={},
+            full_brokers=frozenset(),
+            settled=False,
+            gathered=False,
+        )
     if not suspension.brokers:
         return world
     live = tuple(broker for broker in world.live if broker.incarnation not in suspension.killed)

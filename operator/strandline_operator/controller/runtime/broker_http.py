@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import orjson
@@ -23,16 +23,23 @@ CONCURRENCY: Final = 16
 MAX_RESPONSE_BYTES: Final = 16 << 20
 _CHUNK_BYTES: Final = 1 << 16
 
+Fetch = Callable[[BrokerLease, str], Awaitable[Any]]
+"""Returns a broker's JSON document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
+
 
 class BrokerHttp:
     """An HTTP client for brokers. `endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
 
     def __init__(
-        self, endpoint_of: Callable[[BrokerLease], Endpoint | None], timeout_s: float = TIMEOUT_S
+        self,
+        endpoint_of: Callable[[BrokerLease], Endpoint | None],
+        timeout_s: float = TIMEOUT_S,
+        *,
+        concurrency: int = CONCURRENCY,
     ) -> None:
         self._endpoint_of = endpoint_of
         self._timeout_s = timeout_s
-        self._request_slots = asyncio.Semaphore(CONCURRENCY)
+        self._request_slots = asyncio.Semaphore(concurrency)
 
     async def fetch(self, lease: BrokerLease, path: str) -> Any:
         """Return the JSON object at a path of a broker, or None if the broker lacks the path, as an older version may.

@@ -13,11 +13,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from strandline_cluster.model import BrokerLease
+from strandline_operator.controller.runtime.broker_http import Fetch
 from strandline_operator.controller.status.health import Health, Report, parse_report
 
 if TYPE_CHECKING:
@@ -34,9 +35,6 @@ SILENT_AFTER_S: Final = 30.0
 """How long requests may fail before a broker counts as silent. A broker that starts needs time to open its HTTP port."""
 VERIFIED_EVERY: Final = 6
 """Only every sixth round requests the times of the last scrubs, because they add a row for each topic to the response."""
-
-Fetch = Callable[["BrokerLease", str], Awaitable[Any]]
-"""Returns a broker's JSON document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
 
 
 @dataclass(slots=True)

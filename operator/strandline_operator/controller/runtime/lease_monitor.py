@@ -8,6 +8,8 @@ A broker is dead when this process has seen no renewal of its Lease for the Leas
 the store was unavailable, the process could not have seen a renewal. Such time is *discounted*: it does not count towards
 any broker's deadline.
 
+While a Lease is overdue, the monitor also probes its broker (`broker_probe`), and passes the results to the tracker.
+
 Every controller has a monitor. A standby operator runs a monitor without a controller, and hands its `Observation` to the
 new controller when it takes over. If a broker and the active operator fail together, their Leases therefore expire at the
 same time instead of one after the other (design section 4).
@@ -23,9 +25,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from strandline_cluster.cache import Change
-from strandline_cluster.model import LEASE
+from strandline_cluster.model import LEASE, BrokerLease
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.brokers.liveness import LivenessTracker
+from strandline_operator.controller.runtime.broker_probe import Probe
 
 logger = logging.getLogger(__name__)
 
@@ -34,6 +37,9 @@ logger = logging.getLogger(__name__)
 CLOCK_INTERVAL_S: Final = 0.5
 # A longer pause is logged as a warning. Shorter ones are normal: a decision about very many partitions takes a second.
 LONG_PAUSE_S: Final = 5.0
+# The time limit of a probe, and the pause before the next probe of that broker, as fractions of the lease duration.
+_PROBE_TIMEOUT_FRACTION: Final = 0.3
+_PROBE_PAUSE_FRACTION: Final = 0.075
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +54,8 @@ class Observation:
 class LeaseMonitor:
     """Keeps `liveness` current while `run` and the view's `run` are running.
 
-    `on_change` is called when the set of live brokers changes. `previous` must come from the same monotonic clock.
+    `on_change` is called when the tracker's verdicts change. `previous` must come from the same monotonic clock. Without
+    `probe`, only the Leases decide.
     """
 
     def __init__(
@@ -57,6 +64,7 @@ class LeaseMonitor:
         monotonic: Callable[[], float],
         on_change: Callable[[], None] = lambda: None,
         previous: Observation | None = None,
+        probe: Probe | None = None,
     ) -> None:
         self.liveness = previous.liveness if previous is not None else LivenessTracker()
         # The previous monitor may have been stopped during a list.
@@ -68,6 +76,11 @@ class LeaseMonitor:
         self._view = view
         self._monotonic = monotonic
         self._on_change = on_change
+        self._probe = probe
+        # The brokers with a probe in flight, or in the pause after one.
+        self._probed: set[int] = set()
+        # The verdicts at the last call of `on_change`.
+        self._reported = self.liveness.verdicts(monotonic())
         # Makes `_list_when_due` compute the time of the next list again. A changed Lease and `wake` set the event, and
         # `_list_when_due` clears it before each computation.
         self._wake = asyncio.Event()
@@ -83,6 +96,8 @@ class LeaseMonitor:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._list_when_due(), name="lease-monitor-lists")
                 group.create_task(self._watch_clock(), name="lease-monitor-clock")
+                if self._probe is not None:
+                    group.create_task(self._probe_overdue(self._probe, group), name="lease-monitor-probes")
         finally:
             stop_listening()
 
@@ -126,6 +141,47 @@ class LeaseMonitor:
         """Check again whether a list is due."""
         self._wake.set()
 
+    def withdraw_verdicts(self) -> None:
+        """Give the disconnected brokers a new duration, because an election could not be written."""
+        self.liveness.withdraw_verdicts(self._monotonic())
+        self._wake.set()
+        self._report_changes()
+
+    def _report_changes(self) -> None:
+        verdicts = self.liveness.verdicts(self._monotonic())
+        if verdicts != self._reported:
+            self._reported = verdicts
+            self._on_change()
+
+    async def _probe_overdue(self, probe: Probe, group: asyncio.TaskGroup) -> None:
+        while True:
+            await self.wait_fresh()  # Without the store, every Lease would look overdue.
+            self.check_clock()
+            for lease in self.liveness.overdue(self._monotonic()):
+                if lease.broker_id not in self._probed:
+                    self._probed.add(lease.broker_id)
+                    group.create_task(self._probe_broker(probe, lease))
+            self._report_changes()  # Time alone ends an impairment of the store.
+            await asyncio.sleep(CLOCK_INTERVAL_S)
+
+    async def _probe_broker(self, probe: Probe, lease: BrokerLease) -> None:
+        duration_s = lease.lease_duration_ms / 1000
+        started_at = self._monotonic()
+        try:
+            responds = False
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_PROBE_TIMEOUT_FRACTION * duration_s):
+                    responds = await probe(lease)
+            if responds:
+                self.liveness.probe_succeeded(lease, self._monotonic())
+            else:
+                self.liveness.probe_failed(lease, started_at, self._monotonic())
+            self._wake.set()
+            self._report_changes()
+            await asyncio.sleep(_PROBE_PAUSE_FRACTION * duration_s)
+        finally:
+            self._probed.discard(lease.broker_id)
+
     async def _watch_clock(self) -> None:
         while True:
             self.check_clock()
@@ -145,7 +201,6 @@ class LeaseMonitor:
                     await self._wake.wait()
 
     async def _list(self) -> None:
-        live_before = self.liveness.live()
         self.liveness.list_started(self._monotonic())
         has_listed = await self._view.refresh(LEASE)
         if not has_listed:
@@ -154,15 +209,12 @@ class LeaseMonitor:
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
         self.liveness.list_succeeded(now)
-        if self.liveness.live() != live_before:
-            self._on_change()
+        self._report_changes()
 
     def _observe_change(self, change: Change) -> None:
         if change.kind != LEASE:
             return
-        live_before = self.liveness.live()
         self.liveness.observe(self._view.leases.values(), self._monotonic())
         self._wake.set()
         # A late renewal revives a broker whose Lease had expired.
-        if self.liveness.live() != live_before:
-            self._on_change()
+        self._report_changes()

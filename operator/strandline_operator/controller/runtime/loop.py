@@ -63,12 +63,14 @@ from strandline_operator.controller.brokers.liveness import LivenessTracker
 from strandline_operator.controller.brokers.rebalances import make_plan
 from strandline_operator.controller.bucket.restore import is_restored
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
+from strandline_operator.controller.runtime.broker_probe import Probe
 from strandline_operator.controller.runtime.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.runtime.probe_writer import write_probes
 from strandline_operator.controller.runtime.reports import Reports
 from strandline_operator.controller.runtime.tenant_watches import TenantWatches
 from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.runtime.writer import Applied, Writer
+from strandline_operator.controller.status.api_server import SLOW_WRITE_S
 from strandline_operator.controller.status.conditions import is_rejected_as_outsider
 from strandline_operator.controller.topics.pending_retention import Delay
 from strandline_operator.controller.topics.undelete import topics_to_replace
@@ -88,6 +90,10 @@ logger = logging.getLogger(__name__)
 STATUS_INTERVAL_S = 15.0
 # Statuses wait while every pass writes something, because most would be outdated at once. This limits the wait.
 STATUS_DELAY_MAX_S = 1.0
+# Elections postpone the Cluster's status for at most this long, plus the pass that is running.
+STATUS_DEADLINE_S = 10.0
+# How long the Cluster's status reports a slow write.
+SLOW_WRITE_SHOWN_S = 30.0
 # Topic statuses wait this long after a full batch of elections. They would double the writes just when brokers and the
 # store are busiest, and would delay the next batch.
 AFTER_ELECTIONS_S = 3.0
@@ -124,6 +130,8 @@ _PLACEMENT = Key(CLUSTER, "", "", "placement")
 _GATHERING = Key(CLUSTER, "", "", "gathering")
 _EARLY_PURGE = Key(CLUSTER, "", "", "purge")
 _TOPIC_STATUSES = Key(CLUSTER, "", "", "statuses")
+# While this key is delayed, the Cluster's status reports slow writes.
+_SLOW_WRITES = Key(CLUSTER, "", "", "slow")
 
 
 class _PlanRequest(NamedTuple):
@@ -148,6 +156,8 @@ class Controller:
 
     `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
     With `has_users`, a hold does not end by itself before `reports.set_user_differences` is called.
+
+    `probe` checks a broker whose Lease is overdue. Without it, every broker with an expired Lease counts as dead.
     """
 
     def __init__(
@@ -169,6 +179,7 @@ class Controller:
         confine: Callable[[Mapping[str, tenancy.Confinement]], None] = lambda _: None,
         has_volumes: Callable[[], Awaitable[bool]] | None = None,
         has_users: bool = False,
+        probe: Probe | None = None,
     ) -> None:
         self.view = ClusterView(store, cluster_name, kinds=CONTROLLER_KINDS, rng=rng)
         # Set while there is nothing to do or to wait for.
@@ -181,6 +192,8 @@ class Controller:
         self._auto_create_topics = auto_create_topics
         self._check_interval_s = check_interval_s
         self._checked_at = self._statuses_written_at = monotonic()
+        # Since when every decision has left out the Cluster's status because of elections, or None.
+        self._status_postponed_at: float | None = None
         self.fallbacks = 0
         """How often a full decision has replaced an incremental one that differed. Each time is a bug."""
         rng = rng or random.SystemRandom()
@@ -204,7 +217,7 @@ class Controller:
         self._writer = Writer(
             store, self.view, notify, lambda: self._queue.is_ready(_ELECT), self._tenants.store_of
         )
-        self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed)
+        self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed, probe)
         self._balance = LeaderBalance()
         self.reports = Reports(request_pass=self._enqueue)
         """Receives the inputs of decisions that are not in the store."""
@@ -227,6 +240,11 @@ class Controller:
     def liveness(self) -> LivenessTracker:
         """What this controller knows about the brokers' processes."""
         return self._leases.liveness
+
+    @property
+    def is_store_impaired(self) -> bool:
+        """Whether most brokers cannot renew their Leases in time, so that no voluntary change should begin."""
+        return self.liveness.verdicts(self._monotonic()).is_store_impaired
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
         """Move a broker's leaderships now instead of after its Lease expires, because its process is known to have ended.
@@ -348,12 +366,22 @@ class Controller:
                 logger.exception("a pass of the controller failed; retrying")
             self._on_pass(self._monotonic() - started_at, applied.failed)
             self._queue.finish(_PASS, Result(retry=not applied.clean))
+            self._note_store_problems(applied)
             if not applied.clean:
                 # Ready Topics would cut the backoff short. The next decision enqueues them again.
                 self._queue.drain(Priority.CHANGE)
                 self._queue.drain(Priority.STATUS)
                 await asyncio.sleep(MIN_RETRY_S)
             await self._queue.wait()
+
+    def _note_store_problems(self, applied: Applied) -> None:
+        """Let the next pass take the failed, postponed and slow writes of this pass into account."""
+        if applied.has_failed_election:
+            self._leases.withdraw_verdicts()
+        if applied.has_postponed_election and applied.clean:
+            self._queue.add(_ELECT)
+        if applied.slowest_write_s > SLOW_WRITE_S:
+            self._queue.add_after(_SLOW_WRITES, SLOW_WRITE_SHOWN_S)
 
     async def _pass(self, applied: Applied) -> None:
         """Decide once and write the result, recording the outcome in `applied`.
@@ -370,7 +398,11 @@ class Controller:
             return
         self._start_timers(world, decision)
 
-        self._writer.begin_pass([*decision.actions, *decision.later], is_held=world.recovery.is_held)
+        self._writer.begin_pass(
+            [*decision.actions, *decision.later],
+            is_held=world.recovery.is_held,
+            has_slow_writes=world.has_slow_writes,
+        )
         due_actions = [action for action in decision.actions if not self._is_backing_off(action)]
         await self._apply(due_actions, Priority.CHANGE, applied)
         election_count = sum(action.priority is Priority.ELECTION for action in decision.actions)
@@ -380,7 +412,8 @@ class Controller:
         if applied.is_idle:
             self._request_plan(world, decision)
         is_making_progress = applied.clean and not applied.is_idle
-        if not is_making_progress or self._monotonic() >= self._statuses_written_at + STATUS_DELAY_MAX_S:
+        have_statuses_waited = self._monotonic() >= self._statuses_written_at + STATUS_DELAY_MAX_S
+        if not is_making_progress or have_statuses_waited or world.is_status_due:
             await self._write_statuses(decision, applied)
         # This check also covers the statuses that were just written.
         if applied.is_idle:
@@ -506,6 +539,10 @@ class Controller:
         await self._apply(due, Priority.STATUS, applied)
 
     def _start_timers(self, world: World, decision: Decision) -> None:
+        if not decision.postpones_status:
+            self._status_postponed_at = None
+        elif self._status_postponed_at is None:
+            self._status_postponed_at = self._monotonic()
         if decision.returned:
             self._balance.returned(self._monotonic())
         if decision.returned or not world.returning:
@@ -589,7 +626,8 @@ class Controller:
         self._leases.check_clock()
         now, leases, cluster = self._monotonic(), self.view.leases, self.view.cluster
         self.liveness.observe(leases.values(), now)
-        live = self.liveness.live()
+        verdicts = self.liveness.verdicts(now)
+        live = verdicts.live
         broker_count = cluster.replicas if cluster is not None else 0
         running = frozenset(broker.broker_id for broker in live)
         if running != self._running:
@@ -601,6 +639,8 @@ class Controller:
                 lease.broker_id: lease.resource_version for lease in leases.values()
             }
         self._balance.observe(live, expected_brokers(broker_count, leases, self.view.state), now)
+        if verdicts.is_store_impaired or verdicts.has_late_broker:
+            self._balance.interrupt()  # A preferred replica might not learn of its election.
 
         are_all_running = running.issuperset(range(broker_count))
         is_starting = self._queue.is_delayed(_PLACEMENT)
@@ -622,6 +662,10 @@ class Controller:
             listed_tenants=self._tenants.listed,
             state=self.view.state,
             live=live,
+            disconnected=verdicts.disconnected,
+            is_store_impaired=verdicts.is_store_impaired,
+            has_slow_writes=self._queue.is_delayed(_SLOW_WRITES),
+            is_status_due=self._is_status_due(now),
             known_brokers=sum(lease.held for lease in leases.values()),
             bootstrap=self.reports.platform.bootstrap,
             outside=self.reports.platform.problems,
@@ -654,6 +698,10 @@ class Controller:
             storage={lease.broker_id: lease.storage for lease in running_leases},
             unopened=unopened_partitions(running_leases),
         )
+
+    def _is_status_due(self, now: float) -> bool:
+        postponed_at = self._status_postponed_at
+        return postponed_at is not None and now >= postponed_at + STATUS_DEADLINE_S
 
     def _full_brokers(self, running_leases: Iterable[BrokerLease]) -> frozenset[int]:
         """Return the brokers whose disks are full or nearly full, unless an early purge is still freeing space."""

@@ -19,6 +19,7 @@ from strandline_cluster.store import ClusterStore
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.runtime import tier_poller
 from strandline_operator.controller.runtime.broker_http import BrokerHttp
+from strandline_operator.controller.runtime.broker_probe import http_probe
 from strandline_operator.controller.runtime.health_poller import HealthPoller
 from strandline_operator.controller.runtime.lease_monitor import Observation
 from strandline_operator.controller.runtime.loop import Controller
@@ -92,6 +93,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         confine=users.confine,
         has_volumes=env.has_volumes,
         has_users=True,
+        probe=http_probe(env.http_endpoint),
     )
     users.follow_recoveries(controller.view, controller.reports.set_user_differences)
     users.follow_brokers(controller.view)

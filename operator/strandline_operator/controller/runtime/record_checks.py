@@ -20,7 +20,7 @@ from strandline_cluster.model import MALFORMED
 from strandline_operator.controller.world import RecordCheck, TopicSets
 
 if TYPE_CHECKING:
-    from strandline_operator.controller.runtime.health_poller import Fetch
+    from strandline_operator.controller.runtime.broker_http import Fetch
     from strandline_operator.controller.runtime.loop import Controller
 
 logger = logging.getLogger(__name__)

@@ -38,7 +38,7 @@ from strandline_operator.controller.status.topic_sizes import (
 from strandline_operator.controller.world import TopicSets
 
 if TYPE_CHECKING:
-    from strandline_operator.controller.runtime.health_poller import Fetch
+    from strandline_operator.controller.runtime.broker_http import Fetch
     from strandline_operator.controller.runtime.loop import Controller
 
 logger = logging.getLogger(__name__)

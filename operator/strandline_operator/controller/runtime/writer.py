@@ -53,8 +53,12 @@ logger = logging.getLogger(__name__)
 
 # Measured on a real API server: 16 concurrent writes saturate it, and 64 add little.
 WRITE_CONCURRENCY = 16
+# The limit for elections while writes succeed slowly. Such writes usually wait for a webhook, and do not load the server.
+SLOW_ELECTION_CONCURRENCY = 64
 # After this time, the remaining Topic writes of one priority yield, so that Topics created meanwhile get their turn.
 TIME_SLICE_S = 2.0
+# After this time, the remaining elections yield, so that they are decided from current verdicts and the status gets a turn.
+ELECTION_TIME_SLICE_S = 4.0
 # How long to wait for the informer to show a write. A write that it still lacks causes a conflict in the next pass.
 OWN_WRITES_TIMEOUT_S = 2.0
 # Up to this many topic names are looked up by label. For more names, all PartitionSets are listed.
@@ -81,6 +85,12 @@ class Applied:
     clean: bool = True
     # Whether a write failed for a reason other than a conflict.
     failed: bool = False
+    # Whether that has happened to an election.
+    has_failed_election: bool = False
+    # Whether an election has yielded at the end of its time slice.
+    has_postponed_election: bool = False
+    # The duration of the slowest successful write.
+    slowest_write_s: float = 0.0
     # The owners whose writes were rejected, and which must back off.
     rejected: set[Key] = field(default_factory=set)
     # The owners whose writes yielded to more urgent work.
@@ -89,7 +99,7 @@ class Applied:
     @property
     def is_idle(self) -> bool:
         """Whether nothing was written or postponed, and the pass needs no retry."""
-        return self.clean and not self.written and not self.postponed
+        return self.clean and not (self.written or self.postponed or self.has_postponed_election)
 
 
 async def write(store: ClusterStore, action: Action) -> str:
@@ -183,11 +193,13 @@ class Writer:
         self._unseen: set[_Version] = set()
         # Whether the current pass has made its decision during a hold.
         self._is_held = False
+        self._election_concurrency = WRITE_CONCURRENCY
         view.on_change(self._record_change)
 
-    def begin_pass(self, wanted: Sequence[Action], *, is_held: bool) -> None:
+    def begin_pass(self, wanted: Sequence[Action], *, is_held: bool, has_slow_writes: bool = False) -> None:
         """Forget the changes of the previous pass, and the rejections of writes that are no longer wanted."""
         self._is_held = is_held
+        self._election_concurrency = SLOW_ELECTION_CONCURRENCY if has_slow_writes else WRITE_CONCURRENCY
         self._seen_in_pass.clear()
         if self.rejections:
             keys = set(map(target_of, wanted))
@@ -201,14 +213,16 @@ class Writer:
         """
         if self._is_held:
             actions = _reject_hold_violations(actions, applied)
-        limit = asyncio.Semaphore(WRITE_CONCURRENCY)
         for priority in sorted({action.priority for action in actions}):
             wanted = [action for action in actions if action.priority is priority]
             confirmed = await self._confirm_absences(wanted)
             if len(confirmed) < len(wanted):
                 applied.clean = False
             confirmed = await self._confirm_no_heirs(confirmed, applied)
-            yield_at = asyncio.get_running_loop().time() + TIME_SLICE_S
+            are_elections = priority is Priority.ELECTION
+            limit = asyncio.Semaphore(self._election_concurrency if are_elections else WRITE_CONCURRENCY)
+            time_slice_s = ELECTION_TIME_SLICE_S if are_elections else TIME_SLICE_S
+            yield_at = asyncio.get_running_loop().time() + time_slice_s
             async with asyncio.TaskGroup() as tasks:
                 for action in confirmed:
                     tasks.create_task(self._write(action, limit, yield_at, applied))
@@ -244,13 +258,19 @@ class Writer:
     async def _write(
         self, action: Action, limit: asyncio.Semaphore, yield_at: float, applied: Applied
     ) -> None:
-        """Apply one action, or postpone it if it has an owner and its turn comes after the loop time `yield_at`."""
+        """Apply one action, unless it is an election or has an owner, and its turn comes after the loop time `yield_at`."""
         key, owner = target_of(action), action.owner
+        is_election = action.priority is Priority.ELECTION
+        loop = asyncio.get_running_loop()
         label = f"{key.kind} {key.name}"
         if key.namespace:
             label += f" in namespace {key.namespace}"
         async with limit:
-            if owner is not None and (self._is_preempted() or asyncio.get_running_loop().time() > yield_at):
+            started_at = loop.time()
+            if is_election and started_at > yield_at:
+                applied.has_postponed_election = True
+                return
+            if owner is not None and (self._is_preempted() or started_at > yield_at):
                 applied.postponed.add(owner)
                 return
             try:
@@ -262,13 +282,16 @@ class Writer:
                 logger.error("the cluster store rejected %s: %s", label, error)
                 if len(self.rejections) < MAX_REJECTIONS:
                     self.rejections[key] = str(error)
+                applied.has_failed_election |= is_election
                 _record_rejection(action, applied)
             except Unavailable as error:
                 logger.warning("the cluster store is unavailable; retrying: %s", error)
                 applied.failed = True
+                applied.has_failed_election |= is_election
                 _schedule_retry(action, applied)
             else:
                 applied.written.add(_Version(key, resource_version))
+                applied.slowest_write_s = max(applied.slowest_write_s, loop.time() - started_at)
                 self.rejections.pop(key, None)
                 for notice in action.notices:
                     self._notify(notice)

@@ -113,7 +113,7 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
 
     A partition is offline if its leader is not alive or cannot open its log, regardless of the stored state.
     """
-    live = world.live_by_id
+    live = world.serving_by_id
     unopened = world.unopened.get(sets.topic_name, frozenset())
     counts = Counts(sets.partition_count)
     expected = expected_replicas(world, sets)

@@ -9,7 +9,7 @@ import sys
 import time
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from tests.harness import virtual_run
@@ -30,6 +30,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Unavailable
+from strandline_operator.controller.runtime import broker_probe
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.objects import Outcome
 from strandline_operator.kopf_app import application, standby
@@ -261,7 +262,7 @@ def test_an_operator_that_cannot_read_the_lease_is_not_ready(monkeypatch):
     virtual_run.run(scenario())
 
 
-@pytest.mark.parametrize(("announced_s", "waits_s"), [(8, 8), (15, 15), (3600, 15)])
+@pytest.mark.parametrize(("announced_s", "waits_s"), [(8, 8), (15, 15), (3600, 43)])
 def test_a_standby_waits_as_long_as_the_holder_announces(announced_s, waits_s):
     spec = {"holderIdentity": "first", "leaseDurationSeconds": announced_s}
     lease, waiter = {"metadata": {"resourceVersion": "1"}, "spec": spec}, Waiter("second")
@@ -299,5 +300,46 @@ def test_an_operator_that_starts_before_its_crds_waits_for_them(monkeypatch, cap
         await starting
         assert stage.second.is_ready()
         await stage.second.stop()
+
+    virtual_run.run(scenario())
+
+
+def test_a_takeover_does_not_depose_responding_brokers_that_cannot_renew(monkeypatch):
+    monkeypatch.setattr(broker_probe, "is_holder_responding", AsyncMock(return_value=True))
+
+    async def scenario():
+        async with staged(monkeypatch) as stage:
+            before = await stage.partitions()
+            for name in ("controller", 0, 1, 2):
+                stage.tasks[name].cancel()
+            await asyncio.sleep(30)
+            stage.lose()
+            await asyncio.sleep(30)
+            assert stage.metric("live_brokers", CLUSTER_LABELS) == 3
+            assert await stage.partitions() == before
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("delays_s", [(3, 8), (10, 10), (30, 30)])
+def test_the_active_operator_keeps_its_lease_while_writes_are_slow(delays_s):
+    rng = random.Random(1)
+
+    class SlowApi(FakeApi):
+        async def request(self, method, path, **options):
+            if method == "PATCH":
+                async with asyncio.timeout(options.get("timeout_s") or 5):
+                    await asyncio.sleep(rng.uniform(*delays_s))
+            return await super().request(method, path, **options)
+
+    async def scenario():
+        client = KubernetesClient(SlowApi())
+        first, second = (OperatorLock(client, "default", name, now) for name in ("first", "second"))
+        await first.acquire()
+        holding, waiting = asyncio.create_task(first.hold()), asyncio.create_task(second.acquire())
+        ended, _ = await asyncio.wait([holding, waiting], timeout=300)
+        assert not ended
+        holding.cancel()
+        await asyncio.wait_for(waiting, DURATION_S + 2 * max(delays_s) + 2)
 
     virtual_run.run(scenario())

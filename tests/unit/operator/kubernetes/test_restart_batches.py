@@ -159,13 +159,15 @@ def test_the_disruption_budget_admits_a_whole_batch_or_none_of_it():
         view = SimpleNamespace(
             partition_sets=list, leases=dict.fromkeys(fleet.live, SimpleNamespace(frozen=None)), state=None
         )
-        controller = SimpleNamespace(view=view, live=lambda: fleet.live)
+        controller = SimpleNamespace(view=view, live=lambda: fleet.live, is_store_impaired=True)
         update = RollingUpdate(client, controller, "shop", "demo", lambda notice: None, turns)
 
         async def step():
             progress = await update.step(fleet.stateful_set, fleet.pods.values())
             return progress.problems[0].message, [problem.broker for problem in progress.problems]
 
+        assert "not restarted until they can renew their Leases" in (await step())[0]
+        controller.is_store_impaired = False
         assert await step() == ("the disruption budget blocks the eviction of broker 1", [None])
         assert client.calls == []
         client.budget = 1
