@@ -1645,7 +1645,7 @@ class Log:
     def request_token(self, journal: Journal) -> None:
         """Prepare the log for journaled syncs, unless it still has a token."""
         has_token = self._token is not None and not self._token.is_released
-        if journal.can_grant and not has_token and not self.failed:
+        if not has_token and not self.failed:
             self._token = journal.grant(self.directory, self.changes, self._is_offline)
 
     def _is_offline(self) -> bool:

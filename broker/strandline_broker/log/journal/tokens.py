@@ -129,8 +129,13 @@ class Token:
         """Whether the log may add entries."""
         return self._is_durable and not self._is_revoked and not self._journal.is_retired
 
-    def create_file(self) -> None:
-        """Make the token durable. Blocks. Raises DiskError."""
+    def create(self) -> None:
+        """Add the step that makes the token durable."""
+        self.changes.add(self._create_file, background=True)
+
+    def _create_file(self) -> None:
+        if self._is_revoked:
+            return  # the deletion may have run already
         disk = self._journal.files.disk
         try:
             disk.open(self._path, create=True).close()
@@ -249,7 +254,8 @@ class Journal:
         self.overflows = 0
         """The number of entries that did not fit in the ring."""
         self._granted = 0
-        # The tokens that wait for their turn to be revoked, and the unfinished grants and revocations.
+        # The tokens that wait for their turn to be created or revoked, and the number whose turn has come.
+        self._to_create: deque[Token] = deque()
         self._to_revoke: deque[Token] = deque()
         self._token_changes = 0
         # Both queues have the spans by age. A span leaves the first when it is settled, and the second when its sync is
@@ -260,19 +266,14 @@ class Journal:
         # How many spans must be settled now to keep an even pace.
         self._paced_settles = 0.0
 
-    @property
-    def can_grant(self) -> bool:
-        """Whether a log may get a token now. Otherwise it requests one again with its next sync."""
-        return not self.is_retired and self._token_changes < MAX_TOKEN_CHANGES
-
     def grant(self, directory: str, changes: FileChanges, is_log_offline: Callable[[], bool]) -> Token:
-        """Return a new token for a log, and add the step that makes it usable. Raises DiskError."""
-        assert self.can_grant
+        """Return a new token for a log, which becomes usable soon."""
+        assert not self.is_retired
         self._granted += 1
         token = Token(self, self._granted, directory, changes, is_log_offline)
         self.tokens[directory] = token
-        changes.add(token.create_file, background=True)
-        self._count_token_change(token)
+        self._to_create.append(token)
+        self._change_tokens()
         return token
 
     def release(self, directory: str) -> None:
@@ -343,15 +344,22 @@ class Journal:
         """Revoke the tokens that have not been used for a long time."""
         tokens = self.tokens.copy().values()
         self._to_revoke = deque(token for token in tokens if self.now_s - token.used_s >= REVOKE_IDLE_AFTER_S)
-        self._revoke_next()
+        self._change_tokens()
 
     def retire(self) -> None:
         """Stop using the ring, and revoke the tokens of all logs that are online."""
         self.is_retired = True
+        self._to_create.clear()
         self._to_revoke = deque(self.tokens.copy().values())
-        self._revoke_next()
+        self._change_tokens()
 
-    def _revoke_next(self) -> None:
+    def _change_tokens(self) -> None:
+        """Add the steps of the next waiting tokens."""
+        while self._to_create and self._token_changes < MAX_TOKEN_CHANGES:
+            token = self._to_create.popleft()
+            if not token.is_log_offline():
+                token.create()
+                self._count_token_change(token)
         while self._to_revoke and self._token_changes < MAX_TOKEN_CHANGES:
             token = self._to_revoke.popleft()
             if not token.is_log_offline():
@@ -365,4 +373,4 @@ class Journal:
 
     def _end_token_change(self) -> None:
         self._token_changes -= 1
-        self._revoke_next()
+        self._change_tokens()

@@ -144,6 +144,9 @@ class TestLimits:
         for log in logs:
             log.request_token(bench.journal)
         assert len(bench.jobs.thread_jobs) == MAX_TOKEN_CHANGES
+        logs[-1].revoke_token()
+        bench.jobs.run()
+        assert len(tokens_on(bench.disk)) == len(bench.journal.tokens) == 39
 
     def test_a_full_ring_does_not_look_like_a_stalled_disk(self):
         bench, (failed, other) = many_logs(2, RING_PAGES)

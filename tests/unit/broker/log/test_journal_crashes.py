@@ -72,7 +72,7 @@ MUTANTS = {
     "token not durable": (
         crashes.small_large_small,
         Token,
-        "create_file",
+        "_create_file",
         "disk.sync_dir(self._directory)",
         "",
     ),
