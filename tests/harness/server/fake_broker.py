@@ -90,7 +90,7 @@ def fake_broker(*partitions: Any) -> Any:
             outcomes={"commit": 21, "abort": 3},
             markers=SimpleNamespace(waiting=5, retries=6),
         ),
-        flusher=SimpleNamespace(groups=9),
+        flusher=SimpleNamespace(groups=9, journal_groups=4, journaled_syncs=7),
         loop_delay=LoopDelay(),
         loop_time=lambda: LoopTime(10.0, 2.5),
         file_worker=SimpleNamespace(pending=0),
