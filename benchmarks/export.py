@@ -25,7 +25,7 @@ from tests.harness.schema_registry import FakeRegistry
 from benchmarks import cpu, environment, page, processes, results
 from benchmarks.experiment import Values
 from benchmarks.experiments.export import BATCH_RECORDS, EXPERIMENT, PARTITIONS, RECORDS
-from benchmarks.export_loads import LOADS, order
+from benchmarks.export_loads import LOADS, Encode, order
 from benchmarks.kafka_jars import REPOSITORY
 from benchmarks.systems import Broker, Strandline, strandline_executable
 
@@ -53,19 +53,24 @@ class Bench(NamedTuple):
 
 
 def fill(bench: Bench, load: str, records: int, *, is_new: bool = True) -> None:
-    """Create the load's topic if it is new, and write its records evenly to the partitions."""
+    """Write the records of a load to the topic of its name."""
+    fill_topic(bench, load, LOADS[load].make_encoder(bench.registry_url), records, is_new=is_new)
+
+
+def fill_topic(bench: Bench, topic: str, encode: Encode, records: int, *, is_new: bool = True) -> None:
+    """Create a topic if it is new, and write records evenly to its partitions."""
     client = {"bootstrap.servers": bench.broker.bootstrap}
     admin = AdminClient(client)
     if is_new:
-        admin.create_topics([NewTopic(load, PARTITIONS)], request_timeout=_STALL_S)[load].result()
-    encode, rng = LOADS[load].make_encoder(bench.registry_url), random.Random(0)
+        admin.create_topics([NewTopic(topic, PARTITIONS)], request_timeout=_STALL_S)[topic].result()
+    rng = random.Random(0)
     values = [encode(order(number, rng)) for number in range(min(_DISTINCT_VALUES, records))]
     batching = {"batch.num.messages": BATCH_RECORDS, "linger.ms": 100, "compression.type": "lz4"}
     producer = Producer({**client, **batching, "enable.idempotence": True})
     headers = [("source", b"shop")]
     for number in range(records):
         value = values[number % len(values)]
-        producer.produce(load, value, b"order-%d" % number, number % PARTITIONS, headers=headers)
+        producer.produce(topic, value, b"order-%d" % number, number % PARTITIONS, headers=headers)
         if (number + 1) % _FLUSH_RECORDS == 0:
             producer.flush(_STALL_S)
     if producer.flush(_STALL_S):

@@ -58,6 +58,7 @@ For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.export` | `strandline.read` and a confluent-kafka loop, and the memory of exports |
 | `python -m benchmarks.table` | an Iceberg table's writer against `strandline export`, and the cost of its commits |
+| `python -m benchmarks.decoding PROGRAM` | exports and tables against another checkout's, and with an unknown field |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
 | `python -m benchmarks.cloud --load wider --seconds 600` | chosen loads on cloud volumes, also of another `--build` |
 | `python -m benchmarks.scanner` | CPU per record of the scanner, compiled and uncompiled |

@@ -40,6 +40,8 @@ class Formats(NamedTuple):
     schema: pa.Schema | pa.DataType | None
     schema_registry: str | None
     schema_registry_properties: _Path | None
+    ignore_unknown_fields: bool
+    spark_types: bool
 
 
 class Brokers(NamedTuple):
@@ -119,7 +121,15 @@ def decoding(formats: Formats) -> Decoding:
         registry = open_registry(formats.schema_registry, properties)
     elif properties is not None:
         raise ValueError("schema_registry_properties needs schema_registry")
-    return Decoding(formats.keys, formats.values, formats.key_schema, formats.schema, registry)
+    return Decoding(
+        formats.keys,
+        formats.values,
+        formats.key_schema,
+        formats.schema,
+        registry,
+        bool(formats.ignore_unknown_fields),
+        bool(formats.spark_types),
+    )
 
 
 def source(brokers: Brokers, bucket: Bucket) -> OpenSource:

@@ -24,7 +24,7 @@ class MissingRecordsError(ReadError):
 
 
 class ReadWarning(UserWarning):
-    """The ranges lack records that the caller may expect, for example because a transaction is still open."""
+    """The result may not be what the caller expects: it lacks records or fields, or a field has another name."""
 
 
 @contextmanager

@@ -27,6 +27,8 @@ def read(
     keys: Literal["bytes", "text", "json", "int", "long", "uuid"] | None = None,
     schema: pa.Schema | pa.DataType | None = None,
     key_schema: pa.Schema | pa.DataType | None = None,
+    ignore_unknown_fields: bool = False,
+    spark_types: bool = False,
     schema_registry: str | None = None,
     schema_registry_properties: str | PathLike[str] | None = None,
     server: str | None = None,
@@ -48,6 +50,8 @@ def read(
     - `start`, `end`: an offset, `-10` for the last ten records of each partition, a time, or an age such as `"2h"`.
     - `values`, `keys`: the format. The default is bytes, or the schemas of `schema_registry`.
     - `schema`, `key_schema`: the type of JSON. The default is inferred from the first 10,000 records.
+    - `ignore_unknown_fields`: drop the fields that the type lacks, without an error in their rows.
+    - `spark_types`: return times of day as text, and cut timestamps in nanoseconds to microseconds.
     - `server` or `data_dir`, with client `properties` from a file and further `settings`: the brokers.
     - `bucket` and the arguments after it: the bucket to read instead, which needs no running broker.
 
@@ -62,7 +66,14 @@ def read(
 
     selection = _arguments.selection(topic, start, end, partitions)
     formats = _arguments.Formats(
-        keys, values, key_schema, schema, schema_registry, schema_registry_properties
+        keys,
+        values,
+        key_schema,
+        schema,
+        schema_registry,
+        schema_registry_properties,
+        ignore_unknown_fields,
+        spark_types,
     )
     brokers = _arguments.Brokers(server, data_dir, properties, settings)
     storage = _arguments.Bucket(
@@ -74,6 +85,6 @@ def read(
 
     with public_errors():
         reader = call_outside_loop(open_reader)
-    for warning in reader.plan.warnings:
+    for warning in reader.warnings:
         warnings.warn(warning, ReadWarning, stacklevel=2)
     return Records(reader)

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Generator
 from contextlib import closing
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._errors import ReadWarning, public_errors
 
@@ -30,6 +30,24 @@ class PartitionRange(NamedTuple):
 def _warn(message: str) -> None:
     # The caller's code is above this function, the reader's stream and `batches`.
     warnings.warn(message, ReadWarning, stacklevel=4)
+
+
+def _warn_of_errors(topic: str, rows: pa.RecordBatch) -> bool:
+    """Warn if a row is partial or has failed, and return whether one does."""
+    from strandline_cli.export.row_errors import cause_of, first_error
+    from strandline_cli.schemas.columnar.json_unknown import ADVICE
+    from strandline_cli.text import safe
+
+    row = first_error(rows)
+    if row is None:
+        return False
+    cause = cause_of(row.error).replace(ADVICE, f"{ADVICE}, or ignore_unknown_fields=True")
+    message = (
+        f"offset {row.offset} of {topic}-{row.partition} is the first row that was not decoded completely ({cause}); "
+        "the columns error and raw show all such rows"
+    )
+    warnings.warn(safe(message), ReadWarning, stacklevel=3)
+    return True
 
 
 class Records:
@@ -60,11 +78,34 @@ class Records:
     def batches(self) -> Generator[pa.RecordBatch]:
         """Read the rows in batches of about 16 MiB. Raises ReadError.
 
-        The rows of each partition are in offset order, and the partitions are interleaved.
+        The rows of each partition are in offset order, and the partitions are interleaved. The first row with an error
+        gives a ReadWarning.
         """
+        has_warned = False
         with public_errors(), closing(self._reader.stream(_warn)) as chunks:
             for chunk in chunks:
+                if not has_warned:
+                    has_warned = _warn_of_errors(self._reader.plan.snapshot.topic, chunk.rows)
                 yield chunk.rows
+
+    def to_arrow(self) -> pa.Table:
+        """Read all rows into memory. Raises ReadError."""
+        import pyarrow as pa
+
+        return pa.Table.from_batches(self.batches(), self.schema)
+
+    def to_pandas(self) -> Any:
+        """Read all rows into a `pandas.DataFrame`. Raises ReadError, and ModuleNotFoundError without pandas.
+
+        The columns keep their Arrow types. With NumPy's types, one null would turn 64-bit integers into rounded floats.
+        """
+        try:
+            import pandas as pd
+        except ModuleNotFoundError as error:
+            raise ModuleNotFoundError(
+                f"{error}; install pandas, or use to_arrow()", name=error.name
+            ) from None
+        return self.to_arrow().to_pandas(types_mapper=pd.ArrowDtype)
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         """Return a new stream in Arrow's PyCapsule interface. Its consumer raises errors in its own type, with our text."""

@@ -70,7 +70,6 @@ def rows(decoder: ColumnDecoder, records: Sequence[bytes | None]) -> list[Row]:
     assert (values.type, errors.type) == (decoder.type, pa.string())
     found = [Row(*row) for row in zip(_to_python(values), errors.to_pylist(), strict=True)]
     for record, row in zip(records, found, strict=True):
-        assert row.value is None or row.error is None
         assert record is not None or row == Row(None)
     return found
 

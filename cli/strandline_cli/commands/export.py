@@ -17,7 +17,6 @@ import functools
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
@@ -43,6 +42,7 @@ if TYPE_CHECKING:
     from strandline_cli.export.model import OpenSource
     from strandline_cli.export.ranges import Plan
     from strandline_cli.export.reader import Decoding, TopicReader
+    from strandline_cli.export.row_errors import ErrorRow
 
 Command = Callable[..., Any]
 VALUE_FORMATS: Final = ("bytes", "text", "json")
@@ -58,6 +58,21 @@ _BUCKET_PARAMETERS: Final = (
 """The options that apply only with --bucket, by their parameter names."""
 _BROKER_PARAMETERS: Final = ("server", "data_dir", "client_settings", "properties")
 """The options that apply only without --bucket."""
+_OTHER_SUFFIXES: Final = (
+    ".csv",
+    ".tsv",
+    ".txt",
+    ".json",
+    ".jsonl",
+    ".ndjson",
+    ".avro",
+    ".orc",
+    ".arrow",
+    ".feather",
+    ".xlsx",
+    ".gz",
+)
+"""The endings of file names from which a user would expect another format than Parquet."""
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
 
 
@@ -179,6 +194,16 @@ class _ExportCommand(click.Command):
     help="Give JSON the types that it has in this earlier export.  [default: those of the first 10,000 records]",
 )
 @click.option(
+    "--ignore-unknown-fields",
+    is_flag=True,
+    help="Drop fields that the types lack, without an error in their rows.",
+)
+@click.option(
+    "--spark-types",
+    is_flag=True,
+    help="Write only types that Spark reads: times of day as text, and nanoseconds cut to microseconds.",
+)
+@click.option(
     "--schema-registry", metavar="URL", help="Decode Avro, Protobuf and JSON Schema with this registry."
 )
 @click.option(
@@ -199,8 +224,8 @@ def export(
 ) -> None:
     """Write the committed records of a topic to a Parquet file, with one row for each record.
 
-    A record that cannot be decoded is a row with its error and its bytes. If records are missing, the command fails.
-    FILE is replaced only when the export is complete.
+    A record keeps every field that fits. If anything is left out, its row also has the error and the bytes. If records
+    are missing, the command fails. FILE is replaced only when the export is complete.
     """
     if len(others) != 1:
         raise click.UsageError(
@@ -225,18 +250,29 @@ def export(
     reader = TopicReader(choose_source(), selection, decoding)
     if click.get_current_context().params["bucket"] is not None:
         _print_bucket_ends(reader.plan)
-    for warning in reader.plan.warnings:
+    for warning in [*reader.warnings, *_file_warnings(path, reader.schema)]:
         warn(warning)
     totals = _Totals()
     with _exit_on_signals(), contextlib.closing(_read_with_progress(reader, totals)) as batches:
         parquet.write_file(path, reader.schema, batches)
     click.echo(
         printable(
-            f"wrote {_count_with_noun(totals.rows, 'row')} to {path}, with {_count_with_noun(totals.errors, 'error')}"
+            f"wrote {_count_with_noun(totals.rows, 'row')} to {path}, with {_count_with_noun(totals.errors.total, 'error')}"
         )
     )
-    if totals.first_error:
-        warn(f"the columns error and raw show what was not decoded; the first is {totals.first_error}")
+    for warning in totals.warnings():
+        warn(warning)
+
+
+def _file_warnings(path: Path, schema: pa.Schema) -> Iterator[str]:
+    """Yield the reasons why another program may reject the file."""
+    from strandline_cli.schemas.columnar.spark import find_unreadable
+
+    if path.suffix.lower() in _OTHER_SUFFIXES:
+        yield f"{path} will be a Parquet file despite its name; name it *.parquet, and convert it with DuckDB"
+    field = find_unreadable(schema)
+    if field is not None:
+        yield f"Spark cannot read a file that has {field}; for Spark, add --spark-types"
 
 
 def _choose_decoding(
@@ -245,6 +281,9 @@ def _choose_decoding(
     schema: Path | None,
     schema_registry: str | None,
     schema_registry_properties: Path | None,
+    *,
+    ignore_unknown_fields: bool,
+    spark_types: bool,
 ) -> Decoding:
     """Return how keys and values become columns, according to the options. Raises UsageError.
 
@@ -267,7 +306,7 @@ def _choose_decoding(
         value_type = read_column_type(schema, "value")
     if schema_registry is not None:
         registry = open_registry(schema_registry, schema_registry_properties)
-    return Decoding(keys, values, key_type, value_type, registry)
+    return Decoding(keys, values, key_type, value_type, registry, ignore_unknown_fields, spark_types)
 
 
 def _print_bucket_ends(plan: Plan) -> None:
@@ -279,24 +318,40 @@ def _print_bucket_ends(plan: Plan) -> None:
     click.echo(format_table(("PARTITION", "END-IN-BUCKET", "WRITTEN"), table), err=True)
 
 
-@dataclass
 class _Totals:
-    """The numbers for the command's last message, summed over the batches that have been written."""
+    """The numbers for the command's last messages, summed over the batches that have been written."""
 
-    rows: int = 0
-    errors: int = 0
-    """The number of rows that have an error."""
-    first_error: str = ""
-    """The position and the error of the first such row."""
+    def __init__(self) -> None:
+        from strandline_cli.export.row_errors import RowErrors
+
+        self.rows = 0
+        self.errors = RowErrors()
+        self._first_error: ErrorRow | None = None
+        self._first_unknown_field: ErrorRow | None = None
 
     def add(self, batch: pa.RecordBatch) -> None:
+        from strandline_cli.export.row_errors import first_error
+        from strandline_cli.schemas.columnar.json_unknown import ADVICE
+
         self.rows += len(batch)
-        # The column `error` is null in every row that was decoded.
-        self.errors += len(batch) - batch["error"].null_count
-        if self.errors and not self.first_error:
-            row = batch["error"].is_valid().index(value=True).as_py()
-            self.first_error = (
-                f"offset {batch['offset'][row]} in partition {batch['partition'][row]}: {batch['error'][row]}"
+        self.errors.add(batch)
+        self._first_error = self._first_error or first_error(batch)
+        self._first_unknown_field = self._first_unknown_field or first_error(batch, ADVICE)
+
+    def warnings(self) -> Iterator[str]:
+        """Describe the rows with errors, without the values of their records."""
+        from strandline_cli.export.row_errors import cause_of
+
+        if row := self._first_error:
+            yield f"rows with errors: {self.errors.describe()}"
+            yield (
+                "the columns error and raw show what was not decoded; the first is "
+                f"offset {row.offset} in partition {row.partition}: {cause_of(row.error)}"
+            )
+        if row := self._first_unknown_field:
+            yield (
+                f"for a schema with the unknown field, export with --partition {row.partition} --from {row.offset} and "
+                "without --schema, and pass that file as --schema; or add --ignore-unknown-fields"
             )
 
 

@@ -2,8 +2,8 @@
 
 Arrow consumers need the schema before the first row. `TopicReader` therefore works in two steps. Its constructor
 resolves the offsets, and determines the types of keys and values, from a sample of records if necessary. Each call of
-`stream` then opens the source again and reads those offsets. A key or value that cannot be decoded gets a message in
-the column `error`, and its bytes are kept in `raw_key` or `raw`.
+`stream` then opens the source again and reads those offsets. A key or value that is not decoded completely gets a message
+in the column `error`, and its bytes are kept in `raw_key` or `raw`.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ class Decoding(NamedTuple):
     key_schema: pa.Schema | pa.DataType | None = None
     value_schema: pa.Schema | pa.DataType | None = None
     registry: Registry | None = None
+    ignore_unknown_fields: bool = False
+    spark_types: bool = False
 
 
 class TopicReader:
@@ -48,11 +50,11 @@ class TopicReader:
     def __init__(self, open_source: OpenSource, selection: Selection, decoding: Decoding) -> None:
         self._open_source = open_source
         self.plan: Plan = background.run(partial(self._make_plan, selection))
-        self._key_decoder = self._open_decoder("key", decoding.keys, decoding.key_schema, decoding.registry)
-        self._value_decoder = self._open_decoder(
-            "value", decoding.values, decoding.value_schema, decoding.registry
-        )
+        self._key_decoder = self._open_decoder("key", decoding.keys, decoding.key_schema, decoding)
+        self._value_decoder = self._open_decoder("value", decoding.values, decoding.value_schema, decoding)
         self.schema: pa.Schema = self._make_schema()
+        self.warnings = [*self.plan.warnings, *self._key_decoder.warnings, *self._value_decoder.warnings]
+        """What the user should know about the ranges and the schema."""
 
     async def _make_plan(self, selection: Selection) -> Plan:
         async with self._open_source() as source:
@@ -63,12 +65,19 @@ class TopicReader:
         part: Part,
         format_name: str | None,
         schema: pa.Schema | pa.DataType | None,
-        registry: Registry | None,
+        decoding: Decoding,
     ) -> ColumnDecoder:
         with closing(self._sample(part)) as sample, _schema_errors():
             topic = self.plan.snapshot.topic
             decoder = ColumnDecoder(
-                topic, part, format_name, registry=registry, schema=schema, sample=lambda: sample
+                topic,
+                part,
+                format_name,
+                registry=decoding.registry,
+                schema=schema,
+                sample=lambda: sample,
+                ignore_unknown_fields=decoding.ignore_unknown_fields,
+                spark_types=decoding.spark_types,
             )
         decoder.close()  # A reader that is not streaming holds no process.
         return decoder

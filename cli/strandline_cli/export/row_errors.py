@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -47,13 +47,29 @@ _CAUSE_BY_PHRASE: Final = {
 _OTHER_CAUSE: Final = "it does not have the expected format"
 
 
+class ErrorRow(NamedTuple):
+    """The position and the error of one row."""
+
+    partition: int
+    offset: int
+    error: str
+
+
+def first_error(rows: pa.RecordBatch, phrase: str = "") -> ErrorRow | None:
+    """Return the first row whose error has this phrase, or None if there is none."""
+    if rows["error"].null_count == len(rows):
+        return None
+    index = pc.match_substring(rows["error"], phrase).index(value=True).as_py()
+    return None if index < 0 else ErrorRow(*(rows[name][index].as_py() for name in ErrorRow._fields))
+
+
 class RowErrors:
     """The partial and failed rows among the rows that were added."""
 
     def __init__(self) -> None:
         self.partial = 0
         self.failed = 0
-        self._causes: Counter[str] = Counter()
+        self.causes: Counter[str] = Counter()
 
     @property
     def total(self) -> int:
@@ -63,7 +79,7 @@ class RowErrors:
     @property
     def commonest_cause(self) -> str | None:
         """The cause that most rows have, or None if no row has an error."""
-        return max(self._causes, key=self._causes.__getitem__, default=None)
+        return max(self.causes, key=self.causes.__getitem__, default=None)
 
     def add(self, rows: pa.RecordBatch) -> None:
         """Count decoded rows of an export or a table."""
@@ -77,14 +93,14 @@ class RowErrors:
         self.partial += len(errors) - has_failed.true_count
         texts, counts = pc.value_counts(errors).flatten()
         for text, count in zip(texts.to_pylist(), counts.to_pylist(), strict=True):
-            self._causes[cause_of(text)] += count
+            self.causes[cause_of(text)] += count
         self._forget_rare_causes()
 
     def update(self, other: RowErrors) -> None:
         """Add the rows that `other` has counted."""
         self.partial += other.partial
         self.failed += other.failed
-        self._causes.update(other._causes)
+        self.causes.update(other.causes)
         self._forget_rare_causes()
 
     def describe(self) -> str:
@@ -92,7 +108,7 @@ class RowErrors:
         return f"{self.partial:,} partial and {self.failed:,} failed; the commonest cause: {self.commonest_cause}"
 
     def _forget_rare_causes(self) -> None:
-        self._causes = Counter(dict(self._causes.most_common(_MAX_CAUSES)))
+        self.causes = Counter(dict(self.causes.most_common(_MAX_CAUSES)))
 
 
 def cause_of(error: str) -> str:

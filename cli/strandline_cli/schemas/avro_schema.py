@@ -18,6 +18,8 @@ from strandline_cli.schemas.model import SchemaError
 
 DEFAULT: Final = "uncheckedDefault"
 """The attribute of a parsed field that has its default. A default is checked only when a record needs it."""
+ALIASES: Final = "uncheckedAliases"
+"""The attribute of a parsed record or field that has its former names."""
 COLUMN_TYPE: Final = "columnType"
 """The attribute for a logical type that only Arrow columns interpret. As JSON, its values are bytes."""
 _SYMBOLS: Final = "uncheckedSymbols"
@@ -102,10 +104,14 @@ class Parser:
         record_namespace, _, _ = name.rpartition(".")
         for field in schema.get("fields", ()):
             default = {DEFAULT: field["default"]} if "default" in field else {}
-            fields.append(
-                {"name": field["name"], "type": self._reduce(field["type"], record_namespace), **default}
-            )
-        return reduced | {"fields": fields}
+            field_type = self._reduce(field["type"], record_namespace)
+            fields.append({"name": field["name"], "type": field_type, ALIASES: _aliases(field), **default})
+        return reduced | {"fields": fields, ALIASES: _aliases(schema)}
+
+
+def _aliases(definition: dict[str, Any]) -> list[str]:
+    aliases = definition.get("aliases")
+    return [alias for alias in aliases if isinstance(alias, str)] if isinstance(aliases, list) else []
 
 
 def _full_name(name: str, namespace: str) -> str:

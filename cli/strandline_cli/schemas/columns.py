@@ -9,8 +9,9 @@ the same Arrow type, so `ColumnDecoder` chooses that type once, before the first
 | written with a schema registry | all versions of the topic's subject, and the schemas of the sample |
 | JSON | the user's `schema`, or else the values in the sample |
 
-The *sample* is the first records of the topic. A record that does not fit the type gets an error in its own row, and
-does not fail the read. This module needs pyarrow, so other commands must not import it.
+The *sample* is the first records of the topic. A record keeps the fields that fit the type. Any other field gives an
+error in its own row, and does not fail the read.
+This module needs pyarrow, so other commands must not import it.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from typing import Final, Literal, Self
 import pyarrow as pa
 
 from strandline_cli.schemas.codec import MAX_RECORD_BYTES, schema_id_of
-from strandline_cli.schemas.columnar import field_names
+from strandline_cli.schemas.columnar import differences, field_names, spark
 from strandline_cli.schemas.columnar.client import ColumnWorker
-from strandline_cli.schemas.columnar.model import DecodedColumn, Group, Sample
+from strandline_cli.schemas.columnar.model import DecodedColumn, Group, Leniency, Sample
 from strandline_cli.schemas.columnar.plain import BYTES, PLAIN_TYPES, decode_plain
 from strandline_cli.schemas.columnar.shapes import Shape, arrow_type
 from strandline_cli.schemas.model import SchemaError
@@ -38,6 +39,7 @@ SAMPLE_RECORDS: Final = 10_000
 """How many records determine a type that neither the caller nor the registry gives."""
 SAMPLE_BYTES: Final = 32 << 20
 """A sample also ends when it has reached this size."""
+_MAX_WARNINGS: Final = 20
 
 
 class ColumnDecoder:
@@ -56,6 +58,8 @@ class ColumnDecoder:
         registry: Registry | None = None,
         schema: pa.Schema | pa.DataType | None = None,
         sample: Sample = tuple,  # Calling `tuple` gives an empty sample.
+        ignore_unknown_fields: bool = False,
+        spark_types: bool = False,
     ) -> None:
         """Choose the type of the column.
 
@@ -65,7 +69,9 @@ class ColumnDecoder:
         The registry's client runs an event loop, so the calling thread must not have a running one.
         """
         check_options(part, format_name, schema)
-        self._worker = ColumnWorker()
+        self._worker = ColumnWorker(Leniency(ignore_unknown_fields, cuts_nanoseconds=spark_types))
+        self.warnings: list[str] = []
+        """What the user should know about the names in `type`."""
         self._plain_format = format_name or BYTES
         self._decode_typed: Callable[[pa.Array], DecodedColumn] | None = None
         """Decodes JSON or the records of a registry. It is None for a plain format."""
@@ -83,8 +89,14 @@ class ColumnDecoder:
         except BaseException:
             self.close()
             raise
+        if spark_types:
+            self._use_spark_types()
         # Some readers cannot tell `id` from `ID`, so such fields are renamed. `decode` renames its arrays to match.
         self.type = field_names.with_distinct_names(self.type)
+        self.warnings += field_names.describe_renamed(self.type, part)
+        if len(self.warnings) > _MAX_WARNINGS:
+            omitted_count = len(self.warnings) - _MAX_WARNINGS
+            self.warnings[_MAX_WARNINGS:] = [f"{omitted_count} more fields of {part} are renamed or united"]
 
     @property
     def is_decoding(self) -> bool:
@@ -127,6 +139,7 @@ class ColumnDecoder:
             registered = RegisteredColumns(catalog, self._worker, groups, json_shape)
             self.type = arrow_type(registered.shape)
             self._decode_typed = registered.decode
+            self.warnings += differences.describe(registered.versions, registered.shape, part)
             return
         # The registry knows none of these records. If most values still begin with a schema id, the user has probably
         # named the wrong registry, and should get an error instead of raw bytes. Keys are exempt, because they are often
@@ -139,6 +152,15 @@ class ColumnDecoder:
                 f"{registry.url} has no schema for the values of {topic} ({first_reason}); "
                 "check the URL, or read the values as bytes"
             )
+
+    def _use_spark_types(self) -> None:
+        from strandline_cli.schemas.columnar import casts
+
+        decode = self._decode_typed
+        if decode is not None:
+            readable = casts.with_scalar_types(self.type, spark.readable_type)
+            self.type = readable
+            self._decode_typed = lambda column: casts.cast(decode(column), readable)
 
     def _infer_json(self, sample: pa.Array) -> Shape:
         try:

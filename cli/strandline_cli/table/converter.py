@@ -3,17 +3,18 @@
 The input is *raw rows*: one row for each record, with the key and the value as bytes. Records may have different
 schemas, so the decoder returns the values in *groups*, each with the rows of one type. The converter then
 
-1. extends the table's schema until it can hold every group,
+1. finds the columns for each group's fields, and extends the table's schema until it can hold them,
 2. converts each group to the extended type, and
 3. merges the groups back into the order of the records.
 
-A value that cannot be decoded becomes a row with an error and the raw bytes. If a value is decoded but its type
-conflicts with the table's, `spec.values.onIncompatible` decides whether it becomes such a row too, or stops the writer.
+A value that cannot be decoded becomes a row with an error and the raw bytes. If a field's type conflicts with the
+table's, `spec.values.onIncompatible` decides whether the writer stops, or stores such a row with the other fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -22,14 +23,16 @@ from pyiceberg.schema import Schema
 from pyiceberg.table.metadata import TableMetadata
 
 from strandline_cli.export.reader import decoded_columns
-from strandline_cli.schemas.columnar.model import DecodedColumn, Group, split
+from strandline_cli.schemas.columnar.model import DecodedColumn, Group
 from strandline_cli.schemas.columnar.plain import BYTES, decode_plain
-from strandline_cli.schemas.model import reason_of
 from strandline_cli.table import schema
 from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cli.table.placement import Placement, value_column
 from strandline_cli.table.schema import IncompatibleError
-from strandline_cli.table.values import ValueDecoder
+from strandline_cli.table.values import ValueDecoder, ValueGroup
 from strandline_cluster.model.table import OnIncompatible, TableReason, TableSpec
+
+_MAX_WARNINGS: Final = 20
 
 
 class IncompatibleRowError(ProblemError):
@@ -61,23 +64,29 @@ class Converter:
         # A key that is decoded may fail to decode, so the table then needs a column for its bytes too.
         has_raw_key = self._spec.key_format != BYTES
         columns = self._with_fixed_columns(raw_rows, keys, has_raw_key=has_raw_key)
-        # The column `value` is added with the first decoded value, because its type is unknown until then.
-        has_value_column = any(field.name == "value" for field in columns.fields)
-        groups = self._decoder.decode(raw_rows["value"], is_first=not has_value_column)
-        columns, groups = self._with_values(columns, groups, raw_rows)
+        decoded = self._decoder.decode(raw_rows["value"], value_column(columns))
+        columns, groups, warnings = self._with_values(columns, decoded, raw_rows)
+        if warnings and columns is not self.columns:
+            # A group may have added a column for a renamed field, which the groups before it must fill too.
+            columns, groups, _ = self._with_values(columns, decoded, raw_rows)
+        schema_arrays: dict[str, pa.Array] = {}
+        if self._spec.values.registry_url is not None:
+            columns, schema_arrays = self._with_schema_columns(columns, groups, len(raw_rows))
 
         target = schema_to_pyarrow(columns)
+        # The column `value` is added with the first decoded value, because its type is unknown until then.
         value_type = target.field("value").type if "value" in target.names else pa.null()
-        groups = [Group(rows, _conform_values(result, value_type)) for rows, result in groups]
-        values = DecodedColumn.interleave(len(raw_rows), groups)
-        arrays = decoded_columns(raw_rows, keys, values, has_raw_key=has_raw_key)
+        values = _merge_values(groups, len(raw_rows), value_type)
+        arrays = decoded_columns(raw_rows, keys, values, has_raw_key=has_raw_key) | schema_arrays
         missing = pa.nulls(len(raw_rows))
         converted = []
         for field in target:
             if field.name == "value":
-                converted.append(values.values)  # `_conform_values` has converted them.
+                converted.append(values.values)  # `_merge_values` has converted them.
             else:
                 converted.append(schema.conform(arrays.get(field.name, missing), field.type))
+        if columns is not self.columns:
+            self.warnings = list(dict.fromkeys([*self.warnings, *warnings]))[:_MAX_WARNINGS]
         self.columns = columns
         return pa.record_batch(converted, schema=target)
 
@@ -97,14 +106,28 @@ class Converter:
                 f"{error}; undo the change of spec.keys or of the table, or {NEW_TABLE}",
             ) from None
 
+    def _with_schema_columns(
+        self, columns: Schema, groups: Sequence[ValueGroup], length: int
+    ) -> tuple[Schema, dict[str, pa.Array]]:
+        """Return the schema with the columns `schema_id` and `schema_name`, and their arrays."""
+        arrays = {}
+        for name, array in _schema_arrays(groups, length).items():
+            try:
+                columns = schema.extend(columns, pa.struct({name: array.type}), self._last_field_id)
+            except IncompatibleError:
+                continue  # A user has added a column of this name, which stays theirs.
+            arrays[name] = array
+        return columns, arrays
+
     def _with_values(
-        self, columns: Schema, groups: Sequence[Group], raw_rows: pa.RecordBatch
-    ) -> tuple[Schema, list[Group]]:
-        """Extend the column `value` for each group, and return the schema and the groups. Raises IncompatibleRowError.
+        self, columns: Schema, groups: Sequence[ValueGroup], raw_rows: pa.RecordBatch
+    ) -> tuple[Schema, list[ValueGroup], list[str]]:
+        """Extend the column `value` for each group, and return the schema, the placed groups and the warnings.
 
         Groups are taken in the order of their first records, so that the earlier record wins when two types conflict. A
-        group that conflicts is returned as errors, unless the spec says to stall.
+        group that conflicts gets errors, or raises IncompatibleRowError if the spec says to stall.
         """
+        warnings = []
         fitting = []
         by_first_row = {}
         for group in groups:
@@ -114,23 +137,30 @@ class Converter:
             else:
                 by_first_row[first_row] = group
         for row, group in sorted(by_first_row.items()):
+            group = self._decoder.adapt(group, value_column(columns))
+            placement = Placement(columns, self._spec.values, has_json_schema=group.json_source is not None)
             try:
-                columns = schema.extend(
-                    columns, pa.struct({"value": group.result.values.type}), self._last_field_id
-                )
+                field, values = placement.place(group.result.values, group.shape)
+                columns = schema.extend(columns, pa.struct([field]), self._last_field_id)
+                warnings += placement.warnings
+                conflicts = placement.conflicts
             except IncompatibleError as error:
                 if self._spec.values.on_incompatible is OnIncompatible.STALL:
                     raise IncompatibleRowError(
                         row,
                         f"{error} at offset {raw_rows['offset'][row]} of {self._spec.topic}-{raw_rows['partition'][row]}; "
-                        f"set spec.values.onIncompatible to KeepRaw to store such records as errors, or {NEW_TABLE}",
+                        f"set spec.values.onIncompatible to KeepRaw to store such records with an error and their bytes, "
+                        f"or {NEW_TABLE}",
                     ) from None
-                group = Group(group.rows, _as_errors(group.result, str(error)))
-            fitting.append(group)
-        return columns, fitting
+                values, conflicts = pa.nulls(len(group.rows)), [str(error)]
+            errors = group.result.errors
+            if conflicts:
+                errors = pc.if_else(group.result.values.is_valid(), conflicts[0], errors)
+            fitting.append(group._replace(result=DecodedColumn(values, errors)))
+        return columns, fitting, warnings
 
 
-def _first_decoded_row(group: Group) -> int | None:
+def _first_decoded_row(group: ValueGroup) -> int | None:
     """Return the number of the group's first row that has a value, or None if no row has one."""
     values = group.result.values
     if values.null_count == len(values):
@@ -139,25 +169,30 @@ def _first_decoded_row(group: Group) -> int | None:
     return int(group.rows[position].as_py())
 
 
-def _as_errors(result: DecodedColumn, reason: str) -> DecodedColumn:
-    """Turn the decoded values into errors. Tombstones and earlier errors stay as they are."""
-    return DecodedColumn(
-        pa.nulls(len(result.values)), pc.if_else(result.values.is_valid(), reason, result.errors)
-    )
+def _schema_arrays(groups: Sequence[ValueGroup], length: int) -> dict[str, pa.Array]:
+    """Return the id of each row's schema and the name of its type, in the order of the records."""
+    ids, names = [], []
+    for group in groups:
+        count = len(group.rows)
+        ids.append(pa.repeat(pa.scalar(group.schema_id, pa.int32()), count))
+        names.append(pa.nulls(count, pa.string()) if group.type_names is None else group.type_names)
+    rows = pa.concat_arrays([group.rows.cast(pa.int64()) for group in groups])
+    positions = pc.inverse_permutation(rows, max_index=length - 1)
+    return {
+        "schema_id": pa.concat_arrays(ids).take(positions),
+        "schema_name": pa.concat_arrays(names).take(positions),
+    }
+
+
+def _merge_values(groups: Sequence[ValueGroup], length: int, target: pa.DataType) -> DecodedColumn:
+    """Return the values of all groups with the column's type, in the order of the records."""
+    # Usually one group has all rows. Without the empty groups, its values need no copy.
+    groups = [group for group in groups if len(group.rows)] or groups
+    conformed = [Group(group.rows, _conform_values(group.result, target)) for group in groups]
+    return DecodedColumn.interleave(length, conformed)
 
 
 def _conform_values(result: DecodedColumn, target: pa.DataType) -> DecodedColumn:
-    """Convert values to the column's type. A value that overflows it becomes an error."""
     if pa.types.is_null(target):
         return DecodedColumn(pa.nulls(len(result.values)), result.errors)
-    try:
-        return DecodedColumn(schema.conform(result.values, target), result.errors)
-    except pa.ArrowInvalid as error:
-        if len(result.values) == 1:
-            return DecodedColumn.failed(1, target, reason_of(error))
-    # Arrow does not say which value has overflowed, so the rows are split until that value is alone.
-    parts = [
-        DecodedColumn(result.values[rows.start : rows.stop], result.errors[rows.start : rows.stop])
-        for rows in split(range(len(result.values)))
-    ]
-    return DecodedColumn.concatenate([_conform_values(part, target) for part in parts])
+    return DecodedColumn(schema.conform(result.values, target), result.errors)

@@ -17,6 +17,7 @@ Iceberg identifies a field by a numeric id that is never reused, so each added f
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
@@ -27,6 +28,8 @@ from pyiceberg.types import IcebergType, NestedField
 
 from strandline_cli.export import rows
 
+COMMENT: Final = b"doc"
+"""The key in an Arrow field's metadata that gives its column a new comment."""
 _UINT64_DIGITS: Final = 20
 """Iceberg has no unsigned types, so a uint64 is stored as a decimal with the digits of its largest value."""
 _PLACEHOLDER: Final = "_empty"
@@ -69,7 +72,26 @@ def extend(columns: Schema, row_type: pa.StructType, last_field_id: int) -> Sche
     united = _unite_struct(columns.as_struct(), row_type, "", new_ids)
     if united is None or united == columns.as_struct():
         return columns
+    ((path, count),) = Counter(paths_in(united)).most_common(1)
+    if count > 1:
+        raise IncompatibleError(
+            f"{path} would name two columns in the table, because a field's name has a dot"
+        )
     return Schema(*united.fields)
+
+
+def paths_in(field_type: IcebergType, prefix: str = "") -> Iterator[str]:
+    """Yield the full names of the columns at all depths. Iceberg requires them to be distinct."""
+    if isinstance(field_type, types.MapType):
+        yield f"{prefix}key"
+    for child in _children(field_type):
+        yield prefix + child.name
+        yield from paths_in(child.field_type, f"{prefix}{child.name}.")
+
+
+def check_primitive(existing: IcebergType | None, new: pa.DataType, path: str) -> None:
+    """Raise IncompatibleError unless a column can take a primitive type, or can be widened to it."""
+    _unite(existing, new, path, iter(()))
 
 
 def _unite(
@@ -88,20 +110,20 @@ def _unite(
         return _unite_map(existing, new, path, new_ids)
     if pa.types.is_list(new) and isinstance(existing, types.ListType | None):
         return _unite_list(existing, new, path, new_ids)
-    primitive = _primitive_for(new)
+    primitive = primitive_for(new)
     if primitive is not None:
         united = primitive if existing is None else _wider(existing, primitive)
         if united is not None:
             return united
-    raise _incompatible(path, existing, new)
+    raise incompatible(path, existing, new)
 
 
-def _incompatible(path: str, existing: IcebergType | None, new: pa.DataType) -> IncompatibleError:
+def incompatible(path: str, existing: IcebergType | None, new: pa.DataType) -> IncompatibleError:
     """Return the error for two types. A nested type is named only by its kind, such as `struct`."""
     in_table = str(existing)
     if existing and not existing.is_primitive:
         in_table = type(existing).__name__.removesuffix("Type").lower()
-    in_record = _primitive_for(new) or str(new).partition("<")[0]
+    in_record = primitive_for(new) or str(new).partition("<")[0]
     return IncompatibleError(f"{path} is {in_table} in the table, but {in_record} in the record")
 
 
@@ -144,14 +166,14 @@ def _unite_struct(
         united = _unite(old.field_type if old else None, new_type, field_path, new_ids)
         if united is None:
             continue  # The field is added once its type is known.
-        if old is not None:
-            fields[name.lower()] = old.model_copy(update={"field_type": united})
-        else:
-            fields[name.lower()] = NestedField(next(new_ids), name, united, required=False)
+        field = old or NestedField(next(new_ids), name, united, required=False)
+        comment = (new_field.metadata or {}).get(COMMENT)
+        doc = field.doc if comment is None else comment.decode()
+        fields[name.lower()] = field.model_copy(update={"field_type": united, "doc": doc})
     return types.StructType(*fields.values()) if fields else None
 
 
-def _primitive_for(data_type: pa.DataType) -> IcebergType | None:
+def primitive_for(data_type: pa.DataType) -> IcebergType | None:
     """Return the Iceberg type for an Arrow type, or None if the type is nested or unsupported."""
     if isinstance(data_type, pa.JsonType):
         return types.StringType()
@@ -174,16 +196,20 @@ def _wider(first: IcebergType, second: IcebergType) -> IcebergType | None:
     return first if first == second else None
 
 
+def _children(field_type: IcebergType) -> tuple[NestedField, ...]:
+    """Return the fields directly inside a type, except for the key of a map."""
+    if isinstance(field_type, types.StructType):
+        return field_type.fields
+    if isinstance(field_type, types.ListType):
+        return (field_type.element_field,)
+    if isinstance(field_type, types.MapType):
+        return (field_type.value_field,)
+    return ()
+
+
 def find_required(field_type: IcebergType) -> str | None:
     """Return the name of a required field, if there is one at any depth. The key of a map does not count."""
-    children: tuple[NestedField, ...] = ()
-    if isinstance(field_type, types.StructType):
-        children = field_type.fields
-    elif isinstance(field_type, types.ListType):
-        children = (field_type.element_field,)
-    elif isinstance(field_type, types.MapType):
-        children = (field_type.value_field,)
-    for child in children:
+    for child in _children(field_type):
         if child.required:
             return child.name
         name = find_required(child.field_type)
@@ -193,7 +219,7 @@ def find_required(field_type: IcebergType) -> str | None:
 
 
 def conform(array: pa.Array, target: pa.DataType) -> pa.Array:
-    """Convert an array to the Arrow type of a column that was extended for it. Raises ArrowInvalid if a value overflows."""
+    """Convert an array to the Arrow type of a column that was extended for it. Its timestamps must be in microseconds."""
     if array.null_count == len(array):
         return pa.nulls(len(array), target)
     if pa.types.is_struct(target):
@@ -213,6 +239,4 @@ def conform(array: pa.Array, target: pa.DataType) -> pa.Array:
         )
     if isinstance(array, pa.ExtensionArray):
         array = array.storage
-    # Format version 2 has no nanoseconds, so they are cut off.
-    has_nanoseconds = pa.types.is_timestamp(array.type) and array.type.unit == "ns"
-    return array.cast(target, safe=not has_nanoseconds)
+    return array.cast(target)

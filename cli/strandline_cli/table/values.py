@@ -13,30 +13,36 @@ fault and not the record, the decoder therefore raises an exception, so that the
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline_cli.schemas.codec import schema_id_of
-from strandline_cli.schemas.columnar import field_names, shapes
+from strandline_cli.schemas.columnar import json_unknown, shapes
 from strandline_cli.schemas.columnar.catalog import Catalog, Rejected, SchemaRows
 from strandline_cli.schemas.columnar.client import ColumnWorker, UnusableSchemaError
 from strandline_cli.schemas.columnar.json_values import shape_of
-from strandline_cli.schemas.columnar.model import DecodedColumn, Group
+from strandline_cli.schemas.columnar.model import DecodedColumn, Leniency
 from strandline_cli.schemas.columnar.plain import decode_plain
-from strandline_cli.schemas.columnar.shapes import Shape
+from strandline_cli.schemas.columnar.shapes import Record, Scalar, Shape, Union
 from strandline_cli.schemas.model import JSON, PROTOBUF, LimitError, Schema, SchemaError
 from strandline_cli.schemas.options import open_registry
 from strandline_cli.schemas.registry import Registry
+from strandline_cli.table import json_columns
+from strandline_cli.table.column_notes import Column
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model import column_types
 from strandline_cluster.model.table import TableReason, TableSpec
 
 _MAX_CACHED_SHAPES: Final = 1_000
+_MAX_INDEX_BYTES: Final = 256
+"""The indexes that select a Protobuf message are within this many bytes, because protoc limits nesting."""
 _DENIAL: Final = "the registry denies access"
 """The beginning of a row's error if the registry has denied the lookup of its schema."""
 _PRIMITIVES: Final = {
@@ -66,6 +72,20 @@ def arrow_type(declared: column_types.ColumnType) -> pa.DataType:
     return pa.struct([(column.name, arrow_type(column.type)) for column in declared.columns])
 
 
+class ValueGroup(NamedTuple):
+    """The decoded values of the rows that have one type."""
+
+    rows: pa.Array
+    """The positions of the rows in the column, in ascending order."""
+    result: DecodedColumn
+    shape: Shape = shapes.NULL
+    schema_id: int | None = None
+    type_names: pa.Array | None = None
+    """For each row, the full name of its Avro record or Protobuf message, or the name of its JSON Schema."""
+    json_source: SchemaRows | None = None
+    """The undecoded records, if their shape comes from a JSON Schema, and so depends on the table's columns."""
+
+
 class ValueDecoder:
     """Decodes columns of record values. Its methods block.
 
@@ -78,53 +98,57 @@ class ValueDecoder:
         self._registry_properties = registry_properties
         self._declared = None if spec.values.columns is None else shape_of(arrow_type(spec.values.columns))
         """The shape of `spec.values.columns`, or None if the spec declares no columns."""
-        self._worker = ColumnWorker()
+        self._worker = ColumnWorker(Leniency(spec.values.ignore_unknown_fields, cuts_nanoseconds=True))
         self._catalog: Catalog | None = None
         """The schemas that were looked up in the registry. This is unrelated to the Iceberg catalog."""
-        self._first_shapes: dict[int, Shape] = {}
-        """The shape of each schema, by id. For a Protobuf schema with several messages, it is that of the first
-        message."""
+        self._shapes_of = functools.lru_cache(_MAX_CACHED_SHAPES)(self._find_shapes)
+        self._declared_by = functools.lru_cache(_MAX_CACHED_SHAPES)(self._worker.declared_json)
+        self._name_of = functools.lru_cache(_MAX_CACHED_SHAPES)(self._worker.json_name)
 
     def close(self) -> None:
         """Stop the worker process."""
         self._worker.stop()
 
-    def decode(self, column: pa.Array, *, is_first: bool) -> list[Group]:
+    def decode(self, column: pa.Array, destination: Column) -> list[ValueGroup]:
         """Return groups of rows, each with its own type. A tombstone may be in no group. Raises ProblemError.
 
-        `is_first` says that the table has no decoded value yet.
+        `destination` is the table's column `value`.
         """
-        try:
+        with _as_problem():
             if self._values.format is None:
-                return list(self._decode_registered(column, is_first=is_first))
+                return list(self._decode_registered(column, destination))
             if self._declared is None:
-                all_rows = pa.arange(0, len(column))
-                return [Group(all_rows, decode_plain(column, self._values.format))]
+                result = decode_plain(column, self._values.format)
+                shape = Scalar(self._values.format, result.values.type)
+                return [ValueGroup(pa.arange(0, len(column)), result, shape)]
             rows = pc.indices_nonzero(column.is_valid())
-            return [Group(rows, self._decode_json(column.drop_null(), self._declared))]
-        except (SchemaError, click.ClickException) as error:
-            raise ProblemError(
-                TableReason.REGISTRY_UNAVAILABLE, f"cannot decode the values: {error}"
-            ) from None
+            return [ValueGroup(rows, self._decode_json(column.drop_null(), self._declared), self._declared)]
+
+    def adapt(self, group: ValueGroup, destination: Column) -> ValueGroup:
+        """Decode a group again if an earlier group has added a column that needs another shape. Raises ProblemError."""
+        source = group.json_source
+        with _as_problem():
+            if source is None or self._json_shape(source.schema, destination) == group.shape:
+                return group
+            return self._decode_type(source, None, destination)
 
     def _decode_json(self, data: pa.Array, shape: Shape) -> DecodedColumn:
         if not len(data):
             return DecodedColumn.without_errors(pa.nulls(0, shapes.arrow_type(shape)))
         values, errors = _within_limits(data, lambda part: self._worker.decode_json(part, shape, shape))
-        # The worker's error advises passing a schema, but a Table's user declares columns in the spec instead.
-        advice = "declare it in spec.values.columns"
-        return DecodedColumn(values, pc.replace_substring(errors, "pass a schema that has it", advice))
+        # Declaring only the unknown field in the spec would replace all the types of a registered schema.
+        where = "the producer's schema" if self._declared is None else "spec.values.columns"
+        advice = f"declare it in {where}, or set spec.values.ignoreUnknownFields"
+        return DecodedColumn(values, pc.replace_substring(errors, json_unknown.ADVICE, advice))
 
     # -- with a registry ---------------------------------------------------------------------------------------------
 
-    def _decode_registered(self, column: pa.Array, *, is_first: bool) -> Iterator[Group]:
-        by_schema, rejected = self._group_by_schema(column, is_first=is_first)
-        yield Group(rejected.rows, DecodedColumn(pa.nulls(len(rejected.rows)), rejected.reasons))
-        for schema, rows, data in by_schema:
-            for positions, (values, errors) in self._decode_schema(schema, data):
-                values = field_names.rename(values, field_names.with_distinct_names(values.type))
-                errors = pc.binary_join_element_wise(f"schema {schema.id} cannot decode it", errors, ": ")
-                yield Group(rows.take(positions), DecodedColumn(values, errors))
+    def _decode_registered(self, column: pa.Array, destination: Column) -> Iterator[ValueGroup]:
+        by_schema, rejected = self._group_by_schema(column, is_first=destination.type is None)
+        yield ValueGroup(rejected.rows, DecodedColumn(pa.nulls(len(rejected.rows)), rejected.reasons))
+        for source in by_schema:
+            for message, records in self._group_by_message(source).items():
+                yield self._decode_type(records, message, destination)
 
     def _group_by_schema(self, column: pa.Array, *, is_first: bool) -> tuple[list[SchemaRows], Rejected]:
         """Split the rows by their schemas. Raises SchemaError if the registry, and not the records, may be at fault."""
@@ -149,7 +173,8 @@ class ValueDecoder:
 
         The rejected records would otherwise be committed as errors, although they may be valid.
 
-        `has_known_ids` is whether the registry knew the schema of any record. `is_first` is as in `decode`.
+        `has_known_ids` is whether the registry knew the schema of any record. `is_first` says that the table has no
+        decoded value yet.
         """
         for reason in rejected.reasons.unique().to_pylist():
             if reason.startswith(_DENIAL):
@@ -170,66 +195,90 @@ class ValueDecoder:
                 "restore the registry's schemas with their ids"
             )
 
-    def _decode_schema(self, schema: Schema, data: pa.Array) -> list[Group]:
-        """Decode the records of one schema. The groups' rows are positions in `data`."""
-        positions = pa.arange(0, len(data))
+    def _group_by_message(self, source: SchemaRows) -> dict[str | None, SchemaRows]:
+        """Split the rows of one schema by their Protobuf messages. None stands for the first or only type."""
+        schema, rows, data = source
+        # Most producers write only the first message, whose indexes are a single zero.
+        if schema.type != PROTOBUF or pc.all(pc.starts_with(data, "\0")).as_py():
+            return {None: source}
         try:
-            first = Group(positions, self._decode_as(schema, data, self._first_shape(schema)))
-            return self._decode_other_messages(schema, data, first) if schema.type == PROTOBUF else [first]
+            names = self._worker.message_of_each(schema, pc.binary_slice(data, 0, _MAX_INDEX_BYTES))
+        except UnusableSchemaError:
+            return {None: source}  # `_decode_type` reports the schema in each row.
+        groups = {}
+        for name in names.unique().to_pylist():
+            is_member = names.is_null() if name is None else pc.equal(names, name)
+            groups[name] = SchemaRows(schema, rows.filter(is_member), data.filter(is_member))
+        return groups
+
+    def _decode_type(self, source: SchemaRows, message: str | None, destination: Column) -> ValueGroup:
+        """Decode records that have the same schema and message."""
+        try:
+            if source.schema.type == JSON:
+                group = self._decode_json_schema(source, destination)
+            else:
+                group = self._decode_binary(source, message)
         except (UnusableSchemaError, LimitError) as error:
-            return [Group(positions, DecodedColumn.failed(len(data), pa.null(), str(error)))]
+            group = ValueGroup(source.rows, DecodedColumn.failed(len(source.rows), pa.null(), str(error)))
+        values, errors = group.result
+        errors = pc.binary_join_element_wise(f"schema {source.schema.id} cannot decode it", errors, ": ")
+        return group._replace(result=DecodedColumn(values, errors), schema_id=source.schema.id)
 
-    def _decode_other_messages(self, schema: Schema, data: pa.Array, first: Group) -> list[Group]:
-        """Decode the records that failed as the schema's first message. Each other message has its own type."""
-        failed = data.filter(first.result.errors.is_valid())
-        if len(failed) == 0:
-            return [first]
-        groups = []
-        # The rows that have failed as the latest message are tried as the next one. At the end, they stay errors.
-        latest = first
-        for name in self._worker.message_names(schema, failed):
-            has_failed = latest.result.errors.is_valid()
-            if not has_failed.true_count:
-                break
-            groups.append(_select(latest, pc.invert(has_failed)))
-            positions = latest.rows.filter(has_failed)
-            shape = self._worker.shapes(schema, [name])[0]
-            latest = Group(positions, self._decode_as(schema, data.take(positions), shape))
-        return [*groups, latest]
+    def _decode_json_schema(self, source: SchemaRows, destination: Column) -> ValueGroup:
+        shape = self._declared or self._json_shape(source.schema, destination)
+        return ValueGroup(
+            source.rows,
+            self._decode_json(source.data, shape),
+            shape,
+            type_names=pa.repeat(pa.scalar(self._name_of(source.schema), pa.string()), len(source.rows)),
+            json_source=source if self._declared is None else None,
+        )
 
-    def _first_shape(self, schema: Schema) -> Shape:
-        if schema.id not in self._first_shapes:
-            if len(self._first_shapes) >= _MAX_CACHED_SHAPES:
-                self._first_shapes.clear()
-            self._first_shapes[schema.id] = self._find_first_shape(schema)
-        return self._first_shapes[schema.id]
-
-    def _find_first_shape(self, schema: Schema) -> Shape:
-        if schema.type != JSON:
-            declared_shapes = self._worker.shapes(schema, [])
-            if not declared_shapes:
-                raise UnusableSchemaError("it declares no message")
-            return declared_shapes[0]
-        if self._declared is not None:
-            return self._declared
+    def _json_shape(self, schema: Schema, destination: Column) -> Shape:
         # No sample is used, so that a column's type does not depend on the records that happen to come first.
-        shape = self._worker.infer_json(pa.array([], pa.binary()), [schema])
-        return shapes.JSON_TEXT if shape == shapes.NULL else shape
+        declared = self._declared_by(schema)
+        return json_columns.shape_for(destination, declared.complete, declared.explicit)
 
-    def _decode_as(self, schema: Schema, data: pa.Array, shape: Shape) -> DecodedColumn:
-        if schema.type == JSON:
-            return self._decode_json(data, shape)
-        return _within_limits(data, lambda part: self._worker.decode(part, schema, shape))
+    def _decode_binary(self, source: SchemaRows, message: str | None) -> ValueGroup:
+        """Decode Avro or Protobuf."""
+        declared_shapes = self._shapes_of(source.schema, message)
+        if not declared_shapes:
+            raise UnusableSchemaError("it declares no message")
+        shape = shapes.with_scalars(declared_shapes[0], _in_microseconds)
+        result = _within_limits(source.data, lambda part: self._worker.decode(part, source.schema, shape))
+        return ValueGroup(source.rows, result, shape, type_names=_type_names(result.values, shape))
+
+    def _find_shapes(self, schema: Schema, message: str | None) -> list[Shape]:
+        return self._worker.shapes(schema, [] if message is None else [message])
+
+
+@contextmanager
+def _as_problem() -> Iterator[None]:
+    try:
+        yield
+    except (SchemaError, click.ClickException) as error:
+        raise ProblemError(TableReason.REGISTRY_UNAVAILABLE, f"cannot decode the values: {error}") from None
+
+
+def _in_microseconds(scalar: Scalar) -> Scalar:
+    """Give a timestamp the only unit of Iceberg's format version 2."""
+    is_timestamp = pa.types.is_timestamp(scalar.type)
+    return Scalar(scalar.name, pa.timestamp("us", scalar.type.tz)) if is_timestamp else scalar
+
+
+def _type_names(values: pa.Array, shape: Shape) -> pa.Array:
+    """Return the full name of each value's record, and null for other values."""
+    if isinstance(shape, Union):
+        return pc.coalesce(*map(_type_names, values.flatten(), shape.fields.values()))
+    if not isinstance(shape, Record):
+        return pa.nulls(len(values), pa.string())
+    names = pa.repeat(shape.origin.full_name, len(values))
+    return pc.if_else(values.is_valid(), names, None) if values.null_count else names
 
 
 def _count_ids(column: pa.Array) -> int:
     """Return how many values begin like a schema id."""
     return sum(schema_id_of(head) is not None for head in pc.binary_slice(column, 0, 8).to_pylist())
-
-
-def _select(group: Group, mask: pa.Array) -> Group:
-    values, errors = group.result
-    return Group(group.rows.filter(mask), DecodedColumn(values.filter(mask), errors.filter(mask)))
 
 
 def _within_limits(data: pa.Array, decode: Callable[[pa.Array], DecodedColumn]) -> DecodedColumn:

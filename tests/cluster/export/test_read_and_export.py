@@ -69,7 +69,9 @@ def test_each_record_is_a_row_and_each_query_reads_again(bucket):
 
 
 def test_what_is_not_decoded_keeps_its_bytes(bucket):
-    table = pa.table(strandline.read("orders", bucket=bucket, keys="text", values="text"))
+    with pytest.warns(strandline.ReadWarning, match=r"offset 1 of orders-1 .*\(it is not UTF-8\)") as caught:
+        table = strandline.read("orders", bucket=bucket, keys="text", values="text").to_arrow()
+    assert len(caught) == 1
     rows = [tuple(row.values()) for row in table.select(["key", "value", "raw", "raw_key"]).to_pylist()]
     assert rows == [
         ("a", "one", None, None),
@@ -80,6 +82,17 @@ def test_what_is_not_decoded_keeps_its_bytes(bucket):
     ]
     reason = "it is not UTF-8 (invalid start byte at byte 0)"
     assert table["error"].to_pylist() == [None, reason, f"key: {reason}", f"{reason}; key: {reason}", None]
+
+
+def test_an_export_reports_its_errors_and_a_misleading_name(bucket, tmp_path):
+    options = ("--bucket", str(bucket), "--keys", "text", "--values", "text")
+    stderr = invoke("export", "orders", str(tmp_path / "orders.csv"), *options).stderr
+    assert "will be a Parquet file" in stderr
+    assert "1 partial and 2 failed; the commonest cause: it is not UTF-8" in stderr
+
+
+def test_the_package_has_the_version_of_the_command():
+    assert strandline.__version__ in invoke("--version").stdout.split()
 
 
 def test_positions_work_inside_a_running_loop(bucket):
@@ -135,7 +148,8 @@ def test_an_export_has_the_same_rows_and_says_where_they_are_from(bucket, tmp_pa
     assert "PARTITION   END-IN-BUCKET   WRITTEN" in result.stderr
     assert "the first is offset 1 in partition 1: it is not UTF-8" in result.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["out.parquet"]
-    expected = pa.table(strandline.read("orders", bucket=bucket, values="text"))
+    with pytest.warns(strandline.ReadWarning):
+        expected = pa.table(strandline.read("orders", bucket=bucket, values="text"))
     assert pq.read_table(tmp_path / "out.parquet").equals(expected)
     metadata = pq.read_metadata(tmp_path / "out.parquet").metadata
     assert json.loads(metadata[b"strandline.ranges"]) == {"0": [0, 0], "1": [0, 5]}
@@ -221,6 +235,7 @@ def test_a_write_protected_file_is_kept(bucket, tmp_path, monkeypatch):
     assert path.read_text() == "yesterday"
 
 
+@pytest.mark.filterwarnings("ignore:.*was not decoded completely")
 def test_collecting_an_abandoned_stream_does_not_block_another_one(bucket, monkeypatch):
     orders = strandline.read("orders", bucket=bucket, schema=pa.int64())
     abandoned, counts, call = [orders.batches()], [], codec.Worker.call

@@ -87,7 +87,7 @@ def test_bad_records_are_rows_and_a_second_run_continues(lake, topic):
         ({"id": 1}, None),
         (None, b"{"),
         (None, None),
-        (None, b'{"id": 2, "new": 1}'),
+        ({"id": 2}, b'{"id": 2, "new": 1}'),
         ({"id": 3}, None),
     ]
     assert "declare it in spec.values.columns" in lake.rows("error")[3]
@@ -290,4 +290,8 @@ def test_a_schema_change_stalls_at_its_record_and_the_writer_waits_for_the_regis
         )
         assert lake.rows("value") == [{"id": 1}]
         lake.write_once(spec_of(topic.name, values=values | {"onIncompatible": "KeepRaw"}))
-    assert lake.rows("value", "raw") == [({"id": 1}, None), (None, b"\0\0\0\0\2\2x"), ({"id": 2}, None)]
+    assert lake.rows("value", "raw") == [
+        ({"id": 1}, None),
+        ({"id": None}, b"\0\0\0\0\2\2x"),
+        ({"id": 2}, None),
+    ]

@@ -6,5 +6,6 @@
        └──────▶ client ──pipe──▶ worker process ──▶ service ──▶ avro, protobuf, json_values, json_inference
 
 `shapes` describes the type of a column, and merges the types of several schemas. `model` has the result and the functions
-that keep each value in its row. All these modules need pyarrow.
+that keep each value in its row. `casts` converts a result to the column's type, and leaves out what does not fit.
+All these modules need pyarrow.
 """

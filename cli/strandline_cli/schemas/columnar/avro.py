@@ -31,10 +31,10 @@ from fastavro.read import LOGICAL_READERS
 
 from strandline_cli.client import exact_json
 from strandline_cli.schemas import avro
-from strandline_cli.schemas.avro_schema import COLUMN_TYPE, shown_name
-from strandline_cli.schemas.columnar import shapes
-from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
-from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
+from strandline_cli.schemas.avro_schema import ALIASES, COLUMN_TYPE, shown_name
+from strandline_cli.schemas.columnar import casts, shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, Leniency, decode_each
+from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Origin, Record, Scalar, Shape, Union
 from strandline_cli.schemas.model import SchemaError
 
 MAX_EMPTY_ITEMS: Final = 10_000
@@ -104,7 +104,10 @@ class _Plan(NamedTuple):
 class AvroColumns:
     """Implements `ColumnFormat` for one Avro schema. The constructor builds a `_Plan` for each type in the schema."""
 
-    def __init__(self, compiled: avro.Avro) -> None:
+    def __init__(self, compiled: avro.Avro, leniency: Leniency) -> None:
+        self._leniency = leniency
+        self._misfits: list[str] = []
+        """Why values of the current record were left out."""
         self._avro = compiled
         self._size_limit = shapes.SizeLimit()
         self._recursive_names = _recursive_records(compiled.named)
@@ -114,6 +117,13 @@ class AvroColumns:
         """How many items without bytes the current record has so far."""
         self._root = self._plan(compiled.root, 0, is_root=True)
         self._schema = compiled.wrapper_for_reading(self._root.schema)
+        self._shape = self._root.shape
+        if leniency.cuts_nanoseconds:
+            self._shape = shapes.with_scalars(self._shape, shapes.without_nanoseconds)
+
+    def message_of_each(self, column: pa.Array) -> pa.Array:
+        """See `ColumnFormat.message_of_each`."""
+        return pa.nulls(len(column), pa.string())
 
     def message_names(self, sample: pa.Array) -> list[str]:
         """See `ColumnFormat.message_names`."""
@@ -121,24 +131,14 @@ class AvroColumns:
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
         """See `ColumnFormat.shapes`."""
-        return [self._root.shape]
+        return [self._shape]
 
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
         """See `ColumnFormat.decode`."""
-        source = self._root.shape
-        source_type, target_type = shapes.arrow_type(source), shapes.arrow_type(target)
-        if not shapes.fits(source, target):
-            return DecodedColumn.failed(len(column), target_type, shapes.MISFIT)
-
         # `pyarrow.array` cannot build Arrow's JSON type, so JSON text is built as strings, and cast afterwards.
-        python_type = shapes.arrow_type(
-            shapes.with_strings(source, lambda scalar: scalar == shapes.JSON_TEXT)
-        )
-
-        def build(values: list[Any]) -> pa.Array:
-            return shapes.conform(shapes.cast(pa.array(values, python_type), source_type), source, target)
-
-        return decode_each(column, self._read, target_type, build)
+        python_shape = shapes.with_strings(self._root.shape, lambda scalar: scalar == shapes.JSON_TEXT)
+        decoded = decode_each(column, self._read, shapes.arrow_type(python_shape), misfits=self._misfits)
+        return casts.fit(decoded, self._shape, target, self._leniency)
 
     def _read(self, data: bytes) -> Any:
         """Return one record as a value for `pyarrow.array`."""
@@ -166,14 +166,14 @@ class AvroColumns:
         if kind == "map":
             return _plan_map(self._plan(schema["values"], depth + 1))
         if kind not in ("record", "error"):
-            return _plan_scalar(schema)
+            return _plan_scalar(schema, self._misfits)
         if schema["name"] in self._recursive_names and not is_root:
             self._has_json = True
             return _Plan(shapes.JSON_TEXT, schema, lambda value: exact_json.dumps(avro.to_json(value)))
         fields = {field["name"]: self._plan(field["type"], depth + 1) for field in schema["fields"]}
         if len(fields) < len(schema["fields"]):
             raise SchemaError(f"the record {shown_name(schema['name'])} has two fields with the same name")
-        return _plan_record(_short_name(schema), fields)
+        return _plan_record(schema, fields)
 
     def _plan_array(self, item: _Plan) -> _Plan:
         items = item.schema
@@ -233,7 +233,16 @@ def _record_schema(fields: dict[str, Any]) -> dict[str, Any]:
     return {"type": "record", "name": "strandline_record", "fields": members}
 
 
-def _plan_record(name: str, fields: dict[str, _Plan]) -> _Plan:
+def _origin_of(record: dict[str, Any]) -> Origin:
+    names = {field["name"] for field in record["fields"]}
+    aliases = {
+        field["name"]: [alias for alias in field[ALIASES] if alias not in names] for field in record["fields"]
+    }
+    former_names = tuple(alias.rpartition(".")[2] for alias in record[ALIASES])
+    return Origin(shown_name(record["name"]), former_names, aliases)
+
+
+def _plan_record(schema: dict[str, Any], fields: dict[str, _Plan]) -> _Plan:
     conversions = [(field, plan.convert) for field, plan in fields.items() if plan.convert]
 
     def convert(record: dict[str, Any]) -> dict[str, Any]:
@@ -244,7 +253,9 @@ def _plan_record(name: str, fields: dict[str, _Plan]) -> _Plan:
         return record
 
     return _Plan(
-        Record(name, {field: plan.shape for field, plan in fields.items()}),
+        Record(
+            _short_name(schema), {field: plan.shape for field, plan in fields.items()}, _origin_of(schema)
+        ),
         _record_schema({field: plan.schema for field, plan in fields.items()}),
         convert if conversions else None,
         is_empty=all(plan.is_empty for plan in fields.values()),
@@ -263,7 +274,8 @@ def _plan_map(item: _Plan) -> _Plan:
     return plan._replace(convert=convert)
 
 
-def _plan_scalar(schema: dict[str, Any]) -> _Plan:
+def _plan_scalar(schema: dict[str, Any], misfits: list[str]) -> _Plan:
+    """Return the plan for a type without children. A value outside its range becomes null, and is noted in `misfits`."""
     kind = schema["type"]
     logical = schema.get("logicalType") or schema.get(COLUMN_TYPE)
     if kind == "enum":
@@ -272,9 +284,9 @@ def _plan_scalar(schema: dict[str, Any]) -> _Plan:
     stored = {"type": kind, "name": schema["name"], "size": schema["size"]} if kind == "fixed" else kind
     if logical in _TIME_TYPES:
         shape = Scalar(logical.replace("-", "_"), _TIME_TYPES[logical])
-        return _Plan(shape, stored, _time_checker(logical) if logical in _UNITS_PER_DAY else None)
+        return _Plan(shape, stored, _time_checker(logical, misfits) if logical in _UNITS_PER_DAY else None)
     if logical == "decimal":
-        plan = _plan_decimal(stored, schema.get("precision"), schema["scale"])
+        plan = _plan_decimal(stored, schema.get("precision"), schema["scale"], misfits)
         return plan._replace(is_empty=schema.get("size") == 0)
     if logical == "big-decimal":
         return _Plan(Scalar("big_decimal", pa.string()), stored, _big_decimal_text)
@@ -292,16 +304,17 @@ def _uuid_text(data: bytes) -> str:
     return str(UUID(bytes=data))
 
 
-def _time_checker(logical: str) -> Callable[[int], int]:
-    def check(units: int) -> int:
+def _time_checker(logical: str, misfits: list[str]) -> Callable[[int], int | None]:
+    def check(units: int) -> int | None:
         if not 0 <= units < _UNITS_PER_DAY[logical]:
-            raise SchemaError(f"the {logical} {units} is not a time of day")
+            misfits.append(f"the {logical} {units} is not a time of day")
+            return None
         return units
 
     return check
 
 
-def _plan_decimal(stored: Any, precision: int | None, scale: int) -> _Plan:
+def _plan_decimal(stored: Any, precision: int | None, scale: int, misfits: list[str]) -> _Plan:
     """Return the plan for a decimal, whose bytes fastavro reads with the schema `stored`.
 
     A decimal without a precision, or with more digits than Arrow's 128-bit type holds, becomes a string.
@@ -314,9 +327,10 @@ def _plan_decimal(stored: Any, precision: int | None, scale: int) -> _Plan:
         return _Plan(Scalar("big_decimal", pa.string()), stored, lambda data: str(to_decimal(data)))
     limit = 10**precision
 
-    def to_checked_decimal(data: bytes) -> Decimal:
+    def to_checked_decimal(data: bytes) -> Decimal | None:
         if abs(int.from_bytes(data, signed=True)) >= limit:
-            raise SchemaError(f"a decimal has more digits than its precision, {precision}")
+            misfits.append(f"a decimal has more digits than its precision, {precision}")
+            return None
         return to_decimal(data)
 
     return _Plan(Scalar("decimal", pa.decimal128(precision, scale)), stored, to_checked_decimal)

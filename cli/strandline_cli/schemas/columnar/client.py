@@ -21,8 +21,8 @@ import pyarrow as pa
 
 from strandline_cli.schemas import codec
 from strandline_cli.schemas.columnar import shapes
-from strandline_cli.schemas.columnar.model import DecodedColumn, from_ipc, split, to_ipc
-from strandline_cli.schemas.columnar.shapes import Shape
+from strandline_cli.schemas.columnar.model import STRICT, DecodedColumn, Leniency, from_ipc, split, to_ipc
+from strandline_cli.schemas.columnar.shapes import DeclaredJson, Shape
 from strandline_cli.schemas.model import LimitError, Schema, SchemaError
 
 BLOCK_ROWS: Final = 8192
@@ -46,7 +46,8 @@ class UnusableSchemaError(SchemaError):
 class ColumnWorker:
     """A worker process for columns. The methods block, are thread-safe, and raise SchemaError."""
 
-    def __init__(self) -> None:
+    def __init__(self, leniency: Leniency = STRICT) -> None:
+        self._leniency = tuple(leniency)  # `marshal` rejects a NamedTuple.
         self._lock = threading.RLock()
         self._is_in_request = False
         """Whether the thread that holds the lock is in a request."""
@@ -69,6 +70,23 @@ class ColumnWorker:
         shape: Shape = _unpickle(self._call(cpu_s, "infer_json", to_ipc(sample), plain_schemas))
         return shape
 
+    def declared_json(self, schema: Schema) -> DeclaredJson:
+        """Return what a JSON Schema declares."""
+        declared: DeclaredJson = _unpickle(self._call(codec.SCHEMA_CPU_S, "declared_json", *schema))
+        return declared
+
+    def json_name(self, schema: Schema) -> str | None:
+        """Return the name that a JSON Schema gives itself."""
+        name: str | None = self._call(codec.SCHEMA_CPU_S, "json_name", *schema)
+        return name
+
+    def message_of_each(self, schema: Schema, column: pa.Array) -> pa.Array:
+        """See `ColumnFormat.message_of_each`."""
+        (names,) = from_ipc(
+            self._call_format(schema, _cpu_limit_s(column), "message_of_each", to_ipc(column))
+        )
+        return names
+
     def message_names(self, schema: Schema, sample: pa.Array) -> list[str]:
         """See `ColumnFormat.message_names`."""
         return list(self._call_format(schema, _cpu_limit_s(sample), "message_names", to_ipc(sample)))
@@ -87,7 +105,9 @@ class ColumnWorker:
         return _decode_blocks(
             column,
             target,
-            lambda block: self._call(_cpu_limit_s(block), "decode_json", *pickles, to_ipc(block)),
+            lambda block: self._call(
+                _cpu_limit_s(block), "decode_json", self._leniency, *pickles, to_ipc(block)
+            ),
         )
 
     def decode(self, column: pa.Array, schema: Schema, target: Shape) -> DecodedColumn:
@@ -131,7 +151,7 @@ class ColumnWorker:
                 handle = self._worker.load(schema)
             except SchemaError as error:
                 raise UnusableSchemaError(str(error)) from None
-            reason, result = self._send(cpu_s, operation, handle, schema.type, *arguments)
+            reason, result = self._send(cpu_s, operation, handle, schema.type, self._leniency, *arguments)
         if reason is not None:
             raise UnusableSchemaError(f"schema {schema.id} cannot be used: {reason}")
         return result

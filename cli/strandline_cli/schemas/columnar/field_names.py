@@ -11,6 +11,7 @@ read, `original_name` tells the JSON decoder to look for `ID` in the records, an
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterator
 from typing import Final
 
 import pyarrow as pa
@@ -22,6 +23,24 @@ def original_name(field: pa.Field) -> str:
     """Return the name that a field has in the records."""
     name = (field.metadata or {}).get(_ORIGINAL_NAME)
     return str(field.name if name is None else name.decode())
+
+
+def walk(data_type: pa.DataType, prefix: str = "") -> Iterator[tuple[str, pa.Field]]:
+    """Yield the fields of a type at all depths, each after its path."""
+    for index in range(data_type.num_fields):
+        field = data_type.field(index)
+        yield prefix + field.name, field
+        yield from walk(field.type, f"{prefix}{field.name}.")
+
+
+def describe_renamed(data_type: pa.DataType, column: str) -> Iterator[str]:
+    """Yield a warning for each field that `with_distinct_names` has renamed."""
+    for path, field in walk(data_type, f"{column}."):
+        if original_name(field) != field.name:
+            yield (
+                f"the field {original_name(field)!r} is in {path}, because an earlier field's name differs only "
+                "in case; other records or schemas may have the two in the other order"
+            )
 
 
 def with_distinct_names(data_type: pa.DataType) -> pa.DataType:

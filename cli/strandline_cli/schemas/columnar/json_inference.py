@@ -11,20 +11,25 @@ each one which types the schemas declare and which kinds of values the sample ha
 3. If one type holds at least 90% of the sampled values, that type applies. So 99 numbers and one "n/a" give a number,
    and the stray string becomes an error in its row instead of changing the type for all rows.
 4. Otherwise the position becomes JSON text.
+
+A schema declares types *explicitly* with `type` and `properties`. It *implies* others, for example with `enum`, `const`
+or `then`. Exports and existing tables have columns that were chosen from the explicit types alone, and must keep them.
+So the implied types apply only to fields that would otherwise be unknown, and to the new columns of a table.
 """
 
 from __future__ import annotations
 
-import json
+import dataclasses
+import functools
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import unquote
 
 from strandline_cli.client.exact_json import Number
 from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.json_references import Documents
 from strandline_cli.schemas.columnar.json_values import MAX_EXACT_INTEGER, parse
-from strandline_cli.schemas.columnar.shapes import ListOf, Record, Shape, Union
+from strandline_cli.schemas.columnar.shapes import DeclaredJson, ListOf, Record, Shape, Union
 from strandline_cli.schemas.model import Schema, SchemaError
 
 MIN_SHARE: Final = 0.9
@@ -53,12 +58,17 @@ _SCALARS: Final = {
 }
 _MAX_INTEGER_CHARACTERS: Final = 20
 """No 64-bit integer has a longer text."""
+_MAX_NAME_CHARACTERS: Final = 255
+_MAX_PARTS: Final = 50_000
+"""How many subschemas of one schema are visited. Each `$ref` visits its target again."""
+_DEPTHS: Final = (shapes.MAX_DEPTH, 6, 4, 3, 2, 1)
+"""If schemas expand to too many fields, the next of these depths is tried. Deeper values become JSON text."""
 
 
 class _Position:
     """The evidence for one position in the documents."""
 
-    __slots__ = ("declared", "fields", "is_free_form", "item", "kinds")
+    __slots__ = ("declared", "fields", "is_free_form", "is_unsigned", "item", "kinds")
 
     def __init__(self) -> None:
         self.kinds: Counter[str] = Counter()
@@ -67,6 +77,8 @@ class _Position:
         """The types that the schemas allow."""
         self.is_free_form = False
         """Whether the position becomes JSON text because it is recursive, too deep, or an object whose keys are data."""
+        self.is_unsigned = False
+        """Whether a schema gives a range that only an unsigned 64-bit integer holds."""
         self.fields: dict[str, _Position] = {}
         """The positions of the members, if objects occur here."""
         self.item: _Position | None = None
@@ -85,11 +97,61 @@ class _Position:
         return self.item
 
 
-def infer(sample: Iterable[bytes], schemas: Iterable[Schema]) -> Shape:
+def infer(sample: Sequence[bytes], schemas: Sequence[Schema]) -> Shape:
     """Return the shape for these values and schemas. Raises SchemaError if it would be too large."""
-    root = _Position()
-    for schema in schemas:
-        _Declarations(schema).add_to(root)
+    if not schemas:
+        return _shape_with_sample(_Position(), sample)
+    explicit = _infer_within_limits(sample, schemas, reads_implied=False)
+    complete = _infer_within_limits([], schemas, reads_implied=True)
+    return _supplement(explicit, complete, replaces_text=False)
+
+
+def declared_by(schema: Schema) -> DeclaredJson:
+    """Return what one schema declares, without a sample."""
+    explicit = _infer_within_limits([], [schema], reads_implied=False)
+    complete = _infer_within_limits([], [schema], reads_implied=True)
+    # The implied parts may exceed a limit or be recursive, which must not turn explicit types into JSON text.
+    return DeclaredJson(explicit, _supplement(complete, explicit, replaces_text=True))
+
+
+def name_of(schema: Schema) -> str | None:
+    """Return a schema's `title`, or else its `$id`."""
+    root = Documents(schema).root
+    name = root.get("title", root.get("$id")) if isinstance(root, dict) else None
+    return name[:_MAX_NAME_CHARACTERS] if isinstance(name, str) and _is_field_name(name) else None
+
+
+def _infer_within_limits(sample: Sequence[bytes], schemas: Sequence[Schema], *, reads_implied: bool) -> Shape:
+    for max_depth in _DEPTHS:
+        root = _Position()
+        try:
+            for schema in schemas:
+                _Declarations(schema, max_depth, reads_implied=reads_implied).add_to(root)
+            return _shape_with_sample(root, sample)
+        except (SchemaError, RecursionError):
+            continue
+    return shapes.JSON_TEXT
+
+
+def _supplement(shape: Shape, other: Shape, *, replaces_text: bool) -> Shape:
+    """Return `shape` with the fields that only `other` has. With `replaces_text`, its types also replace JSON text."""
+    supplement = functools.partial(_supplement, replaces_text=replaces_text)
+    if replaces_text and shape == shapes.JSON_TEXT:
+        return other
+    if isinstance(shape, Union):
+        return Union({name: supplement(branch, other) for name, branch in shape.fields.items()})
+    other = shapes.branches_of(other).get(shape.name, shapes.NULL)
+    if isinstance(shape, ListOf) and isinstance(other, ListOf):
+        return ListOf(supplement(shape.item, other.item))
+    if isinstance(shape, Record) and isinstance(other, Record):
+        fields = dict(shape.fields)
+        for name, field in other.fields.items():
+            fields[name] = supplement(fields[name], field) if name in fields else field
+        return dataclasses.replace(shape, fields=fields)
+    return shape
+
+
+def _shape_with_sample(root: _Position, sample: Iterable[bytes]) -> Shape:
     for data in sample:
         try:
             value = parse(data)
@@ -156,6 +218,8 @@ def _choose_shape(position: _Position | None, limit: shapes.SizeLimit) -> Shape:
     types = [name for name in _HELD_KINDS if name in position.declared]
     if not types:
         types = _observed_types(position.kinds)
+    if position.is_unsigned and types == ["integer"]:
+        return shapes.UNSIGNED_LONG
     # A value's JSON type selects its branch of a union, so there can be only one numeric branch.
     if "number" in types and "integer" in types:
         types.remove("integer")
@@ -211,26 +275,34 @@ class _Scope(NamedTuple):
 class _Declarations:
     """Reads the types and properties of a JSON Schema. What it does not understand is left to the sample."""
 
-    def __init__(self, schema: Schema) -> None:
-        self._root = _parse_or_none(schema.text)
-        self._references = {name: _parse_or_none(text) for name, text in schema.references}
-        self._size_limit = shapes.SizeLimit()
+    def __init__(self, schema: Schema, max_depth: int, *, reads_implied: bool) -> None:
+        self._documents = Documents(schema)
+        self._max_depth = max_depth
+        self._reads_implied = reads_implied
+        self._part_count = 0
 
     def add_to(self, root: _Position) -> None:
         """Add the declarations to the evidence. Raises SchemaError."""
-        self._declare(root, self._root, _Scope(self._root, 0, ()))
+        self._declare(root, self._documents.root, _Scope(self._documents.root, 0, ()))
 
     def _declare(self, position: _Position, part: Any, scope: _Scope) -> None:
         """Note at `position` the types that a part of the schema allows, and continue with its subschemas."""
         if not isinstance(part, dict):
             return
-        if id(part) in scope.enclosing or scope.depth >= shapes.MAX_DEPTH:
+        # Scalars keep their types at a reduced depth, because only objects and arrays multiply the fields.
+        has_children = not part.keys().isdisjoint(("properties", "items", "prefixItems"))
+        max_depth = self._max_depth if has_children else shapes.MAX_DEPTH
+        if id(part) in scope.enclosing or scope.depth >= max_depth:
             position.is_free_form = True
             return
-        self._size_limit.count(0)
+        self._part_count += 1
+        if self._part_count > _MAX_PARTS:
+            raise SchemaError(f"it has more than {_MAX_PARTS:,} subschemas")
         scope = scope._replace(enclosing=(*scope.enclosing, id(part)))
         if isinstance(part.get("$ref"), str):
-            document, target = self._resolve(part["$ref"], scope.document)
+            document, target = self._documents.by_name(part["$ref"], scope.document)
+            if target is None and self._reads_implied:
+                document, target = self._documents.by_uri(part["$ref"], scope.document)
             self._declare(position, target, scope._replace(document=document))
         # The column must hold whatever any branch allows, so all three keywords simply add the types of their branches.
         for keyword in ("allOf", "anyOf", "oneOf"):
@@ -238,6 +310,25 @@ class _Declarations:
                 self._declare(position, branch, scope)
         position.declared.update(name for name in _as_list(part.get("type")) if isinstance(name, str))
         self._declare_children(position, part, scope._replace(depth=scope.depth + 1))
+        if self._reads_implied:
+            self._declare_implied(position, part, scope)
+
+    def _declare_implied(self, position: _Position, part: dict[str, Any], scope: _Scope) -> None:
+        if "type" not in part:
+            position.declared.update(_implied_types(part))
+        match part:
+            case {"minimum": int() | float() as minimum, "maximum": int(maximum)}:
+                position.is_unsigned |= minimum >= 0 and maximum == (1 << 64) - 1
+        for branch in _conditional_parts(part):
+            self._declare(position, branch, scope)
+        if "properties" in part:
+            for name in _as_list(part.get("required")):
+                if isinstance(name, str):
+                    position.field(name)
+        if isinstance(part.get("items"), list):
+            self._declare(
+                position.items(), part.get("additionalItems"), scope._replace(depth=scope.depth + 1)
+            )
 
     def _declare_children(self, position: _Position, part: dict[str, Any], scope: _Scope) -> None:
         """Add the declarations of an object's properties and of an array's items."""
@@ -251,26 +342,25 @@ class _Declarations:
         for item in _as_list(part.get("items")) + _as_list(part.get("prefixItems")):
             self._declare(position.items(), item, scope)
 
-    def _resolve(self, reference: str, document: Any) -> tuple[Any, Any]:
-        """Return the document and the part that a reference names. The part is None if it is not found."""
-        name, _, pointer = reference.partition("#")
-        if name:
-            document = self._references.get(name)
-        if pointer and not pointer.startswith("/"):
-            return document, None  # The fragment names an anchor, and anchors are not resolved.
-        part = document
-        for step in pointer.split("/")[1:]:
-            # The fragment is a JSON Pointer, which escapes "/" as "~1" and "~" as "~0".
-            key = unquote(step).replace("~1", "/").replace("~0", "~")
-            part = part.get(key) if isinstance(part, dict) else None
-        return document, part
+
+def _implied_types(part: dict[str, Any]) -> Iterator[str]:
+    """Yield the types that a part gives without the keyword `type`."""
+    if "items" in part or "prefixItems" in part:
+        yield "array"
+    for value in [*_as_list(part.get("enum")), part.get("const")]:
+        if type(value) in _KINDS:
+            yield _KINDS[type(value)]
+        elif value is not None:
+            yield "number" if value % 1 else "integer"
 
 
-def _parse_or_none(text: str) -> Any:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return None
+def _conditional_parts(part: dict[str, Any]) -> Iterator[Any]:
+    """Yield the subschemas that apply to only some values of a part."""
+    yield part.get("then")
+    yield part.get("else")
+    for keyword in ("dependentSchemas", "dependencies"):
+        if isinstance(part.get(keyword), dict):
+            yield from part[keyword].values()
 
 
 def _as_list(value: Any) -> list[Any]:

@@ -1,15 +1,16 @@
 """Decodes a column of JSON texts into an Arrow array of a given type (its *shape*). It runs in the worker process.
 
-A value that does not fit the shape becomes an error in its row. It is never truncated or otherwise changed to fit,
-except that a fraction is rounded to the nearest float. There are two paths with the same results:
+A field that is unknown or does not fit is left out, and its row gets an error beside the other fields. No value is
+changed to fit, except that a fraction is rounded to the nearest float. There are two paths:
 
 1. The fast path gives the whole column to Arrow's JSON parser. That parser cannot say which row is bad, rounds large
    integers in a field of doubles, and lacks some types. So its result is used only if none of that can have happened.
+   If the parser meets an unknown field, it runs again and skips such fields, and `json_unknown` finds their rows.
 2. Otherwise, the slow path parses the column again in Python, one row at a time. It checks each value with a
    *converter*, a function that is built once for each part of the shape.
 
-A column is thus read at most twice, however many bad rows it has. In the converters, `path` locates the value for error
-messages, as in `.lines.*.sku`.
+The number of passes thus does not depend on the number of bad rows. In the converters, `path` locates the value for
+error messages, as in `.lines.*.sku`, and `misfits` receives the error of the current row.
 """
 
 from __future__ import annotations
@@ -19,17 +20,18 @@ from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
+import orjson
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
 from strandline_cli.client import exact_json
 from strandline_cli.client.exact_json import Number
-from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar import casts, json_unknown, shapes
 from strandline_cli.schemas.columnar.field_names import original_name
-from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
+from strandline_cli.schemas.columnar.model import DecodedColumn, Leniency, decode_each
 from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
-from strandline_cli.schemas.model import SchemaError
+from strandline_cli.schemas.model import SchemaError, reason_of
 from strandline_cli.schemas.scalars import mismatch, to_float, unexpected
 
 MAX_EXACT_INTEGER: Final = 2**53
@@ -40,7 +42,9 @@ _MAX_EXPONENT: Final = 100
 """No integer or decimal type has this many digits. The check keeps 1e999999999 from being expanded."""
 
 _Convert = Callable[[Any], Any]
-"""Turns parsed JSON, other than null, into a value for `pyarrow.array`. Raises SchemaError if it does not fit."""
+"""Turns parsed JSON, other than null, into a value for `pyarrow.array`, or into None if it does not fit."""
+_UNKNOWN_FIELD: Final = "unexpected field"
+"""How Arrow's parser reports an unknown field. The converters note the same text, which is replaced afterwards."""
 
 
 def parse(data: bytes) -> Any:
@@ -54,46 +58,48 @@ def parse(data: bytes) -> Any:
 class JsonColumns:
     """Decodes JSON of one shape."""
 
-    def __init__(self, shape: Shape) -> None:
+    def __init__(self, shape: Shape, leniency: Leniency) -> None:
         self._shape = shape
-        self._convert = _converter(shape, "")
-        self._type = shapes.arrow_type(shape)
+        self._leniency = leniency
+        self._misfits: list[str] = []
+        self._convert = _converter(shape, "", self._misfits)
+        self._find_unknown = json_unknown.finder(shapes.NULL if leniency.ignores_unknown_fields else shape)
         self._python_type = shapes.arrow_type(shapes.with_strings(shape, _is_read_as_string))
         """The type that the slow path builds first. It has strings for dates, times and JSON text."""
-        self._parse_options = pyarrow.json.ParseOptions(
-            explicit_schema=pa.schema([("v", shapes.arrow_type(_parser_shape(shape)))]),
-            unexpected_field_behavior="error",
-        )
+        self._parser_schema = pa.schema([("v", shapes.arrow_type(_parser_shape(shape)))])
 
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
         """Decode a column without nulls. The shape must fit `target`."""
         try:
-            return DecodedColumn.without_errors(self._to_target(self._parse_column(column), target))
-        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, _InDoubtError):
-            pass
-        return self._decode_rows(column, target)
+            parsed = self._decode_at_once(column)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, orjson.JSONDecodeError, _InDoubtError):
+            parsed = decode_each(column, self._read_row, self._python_type, misfits=self._misfits)
+        # Both paths leave dates and times as strings, and a cast parses them. Unlike Arrow's JSON parser, a cast rejects
+        # a missing or unexpected time zone.
+        return casts.fit(parsed, self._shape, target, self._leniency)
 
-    def _decode_rows(self, column: pa.Array, target: Shape) -> DecodedColumn:
-        """Decode one row at a time with Python's parser."""
+    def _read_row(self, data: bytes) -> Any:
+        """Return one record as a value for `pyarrow.array`. A field that does not fit is reported before an unknown one."""
+        document = parse(data)
+        value = None if document is None else self._convert(document)
+        if self._misfits and self._misfits[0] == _UNKNOWN_FIELD:
+            error = self._find_unknown(document)
+            self._misfits[:] = [error] if error else []
+        return value
 
-        def read(data: bytes) -> Any:
-            value = parse(data)
-            return None if value is None else self._convert(value)
+    def _decode_at_once(self, column: pa.Array) -> DecodedColumn:
+        """Take the fast path. Raises _InDoubtError, or an error of either parser."""
+        try:
+            return DecodedColumn.without_errors(self._parse_column(column, "error"))
+        except pa.ArrowInvalid as error:
+            if _UNKNOWN_FIELD not in str(error):
+                raise
+        values = self._parse_column(column, "ignore")
+        # Arrow does not validate what it skips, so the rows are parsed again even if unknown fields are ignored.
+        errors = [self._find_unknown(orjson.loads(data)) for data in column.to_pylist()]
+        return DecodedColumn(values, pa.array(errors, pa.string()))
 
-        def build(values: list[Any]) -> pa.Array:
-            return self._to_target(pa.array(values, self._python_type), target)
-
-        return decode_each(column, read, shapes.arrow_type(target), build)
-
-    def _to_target(self, array: pa.Array, target: Shape) -> pa.Array:
-        """Turn the result of either path into an array of the shape `target`.
-
-        Both paths leave dates and times as strings, and the cast here parses them. Unlike Arrow's JSON parser, a cast
-        rejects a missing or unexpected time zone.
-        """
-        return shapes.conform(shapes.cast(array, self._type), self._shape, target)
-
-    def _parse_column(self, column: pa.Array) -> pa.Array:
+    def _parse_column(self, column: pa.Array, on_unknown_field: str) -> pa.Array:
         """Parse all rows at once with Arrow's parser. Raises _InDoubtError, or an error of Arrow."""
         # Arrow's parser reads one object per line, so each value becomes the line {"v":VALUE}.
         #
@@ -104,7 +110,8 @@ class JsonColumns:
         # The third buffer of a binary array has all its values back to back, which is the text to parse.
         text = lines.buffers()[2].slice(0, lines.total_values_length)
         reading = pyarrow.json.ReadOptions(use_threads=False, block_size=text.size + 1)
-        table = pyarrow.json.read_json(pa.BufferReader(text), reading, self._parse_options)
+        parsing = pyarrow.json.ParseOptions(self._parser_schema, unexpected_field_behavior=on_unknown_field)
+        table = pyarrow.json.read_json(pa.BufferReader(text), reading, parsing)
         if table.num_rows != len(column):
             raise _InDoubtError
         values = table.column(0).combine_chunks()
@@ -197,85 +204,100 @@ def shape_of(data_type: pa.DataType, depth: int = 0) -> Shape:
     return Scalar(str(data_type), data_type)
 
 
-def _converter(shape: Shape, path: str) -> _Convert:
-    if shape == shapes.JSON_TEXT:
-        return exact_json.dumps
+def _note(misfits: list[str], path: str, expected: str, value: Any) -> None:
+    """Note that a value does not fit, unless the row has such an error already."""
+    if misfits and misfits[0] != _UNKNOWN_FIELD:
+        return
+    try:
+        error = unexpected(path, expected, value)
+    except ValueError as unprintable:  # For example, the value has half of a surrogate pair.
+        error = mismatch(path, f"expected {expected}, not this value ({unprintable})")
+    misfits[:] = [reason_of(error)]
+
+
+def _converter(shape: Shape, path: str, misfits: list[str]) -> _Convert:
     if isinstance(shape, Scalar):
-        return _scalar_converter(shape, path)
+        return _scalar_converter(shape, path, misfits)
     if isinstance(shape, Record):
-        return _record_converter(shape, path)
+        return _record_converter(shape, path, misfits)
     if isinstance(shape, Union):
-        return _union_converter(shape, path)
+        return _union_converter(shape, path, misfits)
     if isinstance(shape, ListOf):
-        return _list_converter(shape, path)
-    return _map_converter(shape, path)
+        return _list_converter(shape, path, misfits)
+    return _map_converter(shape, path, misfits)
 
 
-def _list_converter(shape: ListOf, path: str) -> _Convert:
-    convert_item = _converter(shape.item, f"{path}.*")
+def _list_converter(shape: ListOf, path: str, misfits: list[str]) -> _Convert:
+    convert_item = _converter(shape.item, f"{path}.*", misfits)
 
     def convert(value: Any) -> Any:
         if type(value) is not list:
-            raise unexpected(path, "an array", value)
+            _note(misfits, path, "an array", value)
+            return None
         return [None if item is None else convert_item(item) for item in value]
 
     return convert
 
 
-def _map_converter(shape: MapOf, path: str) -> _Convert:
-    convert_item = _converter(shape.value, f"{path}.*")
+def _map_converter(shape: MapOf, path: str, misfits: list[str]) -> _Convert:
+    convert_item = _converter(shape.value, f"{path}.*", misfits)
 
     def convert(value: Any) -> Any:
         if type(value) is not dict:
-            raise unexpected(path, "an object", value)
+            _note(misfits, path, "an object", value)
+            return None
         return {_to_text(name): None if item is None else convert_item(item) for name, item in value.items()}
 
     return convert
 
 
-def _record_converter(shape: Record, path: str) -> _Convert:
-    fields = {name: _converter(field, f"{path}.{name}") for name, field in shape.fields.items()}
+def _record_converter(shape: Record, path: str, misfits: list[str]) -> _Convert:
+    fields = {name: _converter(field, f"{path}.{name}", misfits) for name, field in shape.fields.items()}
 
     def convert(value: Any) -> Any:
         if type(value) is not dict:
-            raise unexpected(path, "an object", value)
+            _note(misfits, path, "an object", value)
+            return None
+        record = {}
         for name, member in value.items():
-            if name not in fields:
-                raise mismatch(path, f"the field {name[:60]!r} is unknown; pass a schema that has it")
-            if member is not None:
-                value[name] = fields[name](member)
-        return value
+            if name in fields:
+                record[name] = None if member is None else fields[name](member)
+            elif not misfits:
+                misfits.append(_UNKNOWN_FIELD)
+        return record
 
     return convert
 
 
-def _union_converter(shape: Union, path: str) -> _Convert:
+def _union_converter(shape: Union, path: str, misfits: list[str]) -> _Convert:
     """Return a converter that chooses a union's branch by the JSON type of the value.
 
     No two branches have the same JSON type. The result is a struct in which only that branch's field is set.
     """
-    branches = {name: _converter(branch, path) for name, branch in shape.fields.items()}
+    branches = {name: _converter(branch, path, misfits) for name, branch in shape.fields.items()}
     json_types = {"boolean": bool, "long": Number, "double": Number, "string": str, "array": list}
     branch_by_type = {json_types.get(name, dict): name for name in branches}
 
     def convert(value: Any) -> Any:
         name = branch_by_type.get(type(value))
         if name is None:
-            raise unexpected(path, " or ".join(branches), value)
+            _note(misfits, path, " or ".join(branches), value)
+            return None
         return {name: branches[name](value)}
 
     return convert
 
 
-def _scalar_converter(shape: Scalar, path: str) -> _Convert:
-    read = _scalar_reader(shape.type)
+def _scalar_converter(shape: Scalar, path: str, misfits: list[str]) -> _Convert:
+    read = exact_json.dumps if shape == shapes.JSON_TEXT else _scalar_reader(shape.type)
     assert read is not None, "`shape_of` and the inference choose only such types"
 
     def convert(value: Any) -> Any:
         try:
             return read(value)
         except (ValueError, ArithmeticError):
-            raise unexpected(path, str(shape.type), value) from None
+            _note(misfits, path, str(shape.type), value)
+            return None
 
     return convert
 

@@ -5,6 +5,7 @@ and timestamps of the same records, so row N of the result must belong to row N 
 
     input        values       errors
     {"id": 1}    {"id": 1}    null
+    {"id": "x"}  {"id": null} id: expected int64       (a partial row)
     {"id":       null         it is not valid JSON
     null         null         null                     (a tombstone)
 
@@ -32,12 +33,23 @@ The bad row fails once more at each level of splitting. Halving would need four 
 """
 
 
+class Leniency(NamedTuple):
+    """What a decoder may drop from a record without an error."""
+
+    ignores_unknown_fields: bool = False
+    cuts_nanoseconds: bool = False
+    """Whether timestamps in nanoseconds become microseconds, which also hold the years 1 to 9999."""
+
+
+STRICT: Final = Leniency()
+
+
 class DecodedColumn(NamedTuple):
-    """One result for each row of a column. A row has a value or an error, and a tombstone has neither."""
+    """One result for each row of a column. A partial row has both a value and an error, and a tombstone has neither."""
 
     values: pa.Array
     errors: pa.Array
-    """Strings that say why a row was not decoded."""
+    """Strings that say why a row was not decoded completely."""
 
     @classmethod
     def without_errors(cls, values: pa.Array) -> DecodedColumn:
@@ -90,6 +102,7 @@ def decode_each(
     read: Callable[[bytes], Any],
     data_type: pa.DataType,
     build: Callable[[list[Any]], pa.Array] | None = None,
+    misfits: list[str] | None = None,
 ) -> DecodedColumn:
     """Decode a column one row at a time, so that a bad row becomes an error without affecting any other row.
 
@@ -97,6 +110,8 @@ def decode_each(
     Then `build` turns a list of items into an array of `data_type`, with null for None. It raises ValueError or
     OverflowError if any item does not fit, and is then called with smaller lists to find that item. Without `build`,
     the items go directly to `pyarrow.array`.
+
+    If `read` leaves out a part of a record, it appends the reason to `misfits`. The row then has its item and that error.
     """
     items: list[Any] = []
     errors: list[str | None] = [None] * len(column)
@@ -108,6 +123,10 @@ def decode_each(
         except Exception as error:  # noqa: BLE001 - the libraries raise many types for invalid input
             errors[len(items)] = reason_of(error)
             items.append(None)
+        if misfits:
+            row = len(items) - 1
+            errors[row] = errors[row] or misfits[0]
+            misfits.clear()
 
     def build_rows(rows: range) -> Iterator[pa.Array]:
         """Yield arrays for the rows. If an item does not fit, split the rows until only that item becomes an error."""

@@ -26,14 +26,14 @@ from typing import Any, Final, NamedTuple
 import ptars
 import pyarrow as pa
 import pyarrow.compute as pc
-from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import DecodeError
 
 from strandline_cli.client import exact_json
-from strandline_cli.schemas.columnar import shapes
-from strandline_cli.schemas.columnar.model import DecodedColumn, Group, decode_each
-from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape
+from strandline_cli.schemas.columnar import casts, shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, Group, Leniency, decode_each
+from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Origin, Record, Scalar, Shape
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.protobuf import Protobuf
 
@@ -54,7 +54,14 @@ _TIMES: Final = {
 _WRAPPERS: Final = "google/protobuf/wrappers.proto"
 """The file of Google's messages that wrap one scalar, such as Int32Value. In a column, they become that scalar."""
 _DECIMAL: Final = "confluent.type.Decimal"
-_NANOS_PER_SECOND: Final = pa.scalar(10**9, pa.int64())
+_NANOS_PER_SECOND: Final = 10**9
+_NANOS_PER_UNIT: Final = {"ns": 1, "us": 1000}
+_OUT_OF_RANGE: Final = {
+    "ns": "a Timestamp is outside the years 1678 to 2261, or a Duration exceeds 292 years",
+    "us": "a Timestamp is outside the range of microseconds",
+}
+_MIN_PARTIAL_RECORDS: Final = 10
+"""How many records with undeclared fields show that a message is in use. Fewer may just be damaged."""
 
 
 class _Plan(NamedTuple):
@@ -62,7 +69,7 @@ class _Plan(NamedTuple):
 
     shape: Shape
     restore: Callable[[pa.Array], pa.Array]
-    """Turns the array that ptars returns into one of `shape`. Raises ValueError."""
+    """Turns the array that ptars returns into one that `casts.fit` converts to `shape`. Raises ValueError."""
     stored_type: int
     """The field's type in the simplified schema."""
     stored_message: str | None = None
@@ -84,7 +91,8 @@ class _SplitRows(NamedTuple):
 class ProtobufColumns:
     """Implements `ColumnFormat` for one Protobuf schema."""
 
-    def __init__(self, compiled: Protobuf) -> None:
+    def __init__(self, compiled: Protobuf, leniency: Leniency) -> None:
+        self._leniency = leniency
         self._protobuf = compiled
         self._readers: dict[str, _MessageReader] = {}
 
@@ -93,9 +101,18 @@ class ProtobufColumns:
         names = []
         for name, messages in self._split_rows(sample).by_message.items():
             # The indexes of a damaged record may name any message, so a message needs one valid record.
-            if _has_valid_message(self._protobuf.message_class(name), messages.values()):
+            min_partial = min(_MIN_PARTIAL_RECORDS, len(sample))
+            if _has_valid_message(self._protobuf.message_class(name), messages.values(), min_partial):
                 names.append(name)
         return names
+
+    def message_of_each(self, column: pa.Array) -> pa.Array:
+        """See `ColumnFormat.message_of_each`."""
+        names: list[str | None] = [None] * len(column)
+        for name, rows in self._split_rows(column).by_message.items():
+            for row in rows:
+                names[row] = name
+        return pa.array(names, pa.string())
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
         """Return the shapes of the named messages, or that of the first message if the schema has none of them.
@@ -146,17 +163,16 @@ class ProtobufColumns:
             reader = self._reader(name)
         except SchemaError as error:
             return DecodedColumn.failed(len(column), target_type, str(error))
-        if not shapes.fits(reader.shape, target):
+        if shapes.fitting_part(reader.shape, target, drops_unknown=False) == shapes.NULL:
             return DecodedColumn.failed(len(column), target_type, f"{name}: {shapes.MISFIT}")
-
-        def build(messages: list[bytes | None]) -> pa.Array:
-            return shapes.conform(reader.to_array(messages), reader.shape, target)
-
-        return decode_each(column, _normalizer(self._protobuf.message_class(name)), target_type, build)
+        misfits: list[str] | None = None if self._leniency.ignores_unknown_fields else []
+        normalize = _normalizer(self._protobuf.message_class(name), misfits)
+        decoded = decode_each(column, normalize, reader.array_type, reader.to_array, misfits)
+        return casts.fit(decoded, reader.shape, target, self._leniency)
 
     def _reader(self, name: str) -> _MessageReader:
         if name not in self._readers:
-            self._readers[name] = _MessageReader(self._protobuf, name)
+            self._readers[name] = _MessageReader(self._protobuf, name, self._leniency)
         return self._readers[name]
 
 
@@ -164,22 +180,27 @@ def _short_name(full_name: str) -> str:
     return full_name.rpartition(".")[2]
 
 
-def _has_valid_message(message_class: Any, messages: Iterable[bytes]) -> bool:
-    normalize = _normalizer(message_class)
+def _has_valid_message(message_class: Any, messages: Iterable[bytes], min_partial: int) -> bool:
+    """Return whether one message is whole, or `min_partial` have both declared and undeclared fields."""
+    misfits: list[str] = []
+    normalize = _normalizer(message_class, misfits)
+    partial_count = 0
     for data in messages:
+        misfits.clear()
         try:
-            normalize(data)
-        except (SchemaError, DecodeError):
+            partial_count += bool(normalize(data))
+        except DecodeError:
             continue
-        return True
+        if not misfits or partial_count >= min_partial:
+            return True
     return False
 
 
-def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
+def _normalizer(message_class: Any, misfits: list[str] | None) -> Callable[[bytes], bytes]:
     """Return a function that parses a message and serializes it again, with sorted maps.
 
-    The function raises DecodeError for invalid bytes. It raises SchemaError if the message has fields that the schema
-    does not declare, because the column has no place for them and they would be lost unnoticed.
+    The function raises DecodeError for invalid bytes. It drops the fields that the schema does not declare, and notes
+    that in `misfits` if the caller passes a list.
     """
     parse = message_class.FromString
 
@@ -188,8 +209,8 @@ def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
         size = len(message.SerializePartialToString())
         message.DiscardUnknownFields()
         known: bytes = message.SerializePartialToString(deterministic=True)
-        if len(known) != size:
-            raise SchemaError(f"it has {size - len(known)} bytes in fields that the schema does not declare")
+        if len(known) != size and misfits is not None:
+            misfits.append(f"it has {size - len(known)} bytes in fields that the schema does not declare")
         return known
 
     return normalize
@@ -198,7 +219,8 @@ def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
 class _MessageReader:
     """Converts normalized messages of one type to an array."""
 
-    def __init__(self, compiled: Protobuf, name: str) -> None:
+    def __init__(self, compiled: Protobuf, name: str, leniency: Leniency) -> None:
+        self._leniency = leniency
         self._protobuf = compiled
         self._size_limit = shapes.SizeLimit()
         self._is_recursive = functools.cache(_is_recursive)
@@ -214,6 +236,7 @@ class _MessageReader:
             pool.Add(self._file)
             root = pool.FindMessageTypeByName(self._root.stored_message)
             self._handler = ptars.HandlerPool([root.file]).get_for_message(root)
+        self.array_type = self.to_array([None]).type
 
     def to_array(self, messages: list[bytes | None]) -> pa.Array:
         """Return one value for each message, and null for None. Raises ValueError."""
@@ -239,6 +262,8 @@ class _MessageReader:
         plan = self._plan_fields(message, depth)
         if message.full_name in _TIMES:
             shape = _TIMES[message.full_name]
+            if self._leniency.cuts_nanoseconds:
+                shape = shapes.without_nanoseconds(shape)
             return plan._replace(shape=shape, restore=lambda array: _to_time(plan.restore(array), shape))
         if message.full_name == _DECIMAL:
             shape = Scalar("big_decimal", pa.string())
@@ -271,7 +296,8 @@ class _MessageReader:
             }
             return shapes.struct_array(fields, array.is_null())
 
-        shape = Record(message.name, {name: plan.shape for name, plan in plans.items()})
+        origin = Origin(message.full_name, numbers={field.name: field.number for field in message.fields})
+        shape = Record(message.name, {name: plan.shape for name, plan in plans.items()}, origin)
         return _Plan(shape, restore, Field.TYPE_MESSAGE, stored.name)
 
     def _plan_field(self, field: Any, depth: int) -> _Plan:
@@ -292,14 +318,10 @@ class _MessageReader:
 
     def _to_json(self, message: Any, array: pa.Array) -> pa.Array:
         parse = message_factory.GetMessageClass(message).FromString
-        try:
-            texts = [
-                None if data is None else exact_json.dumps(self._protobuf.to_json(parse(data)))
-                for data in array.to_pylist()
-            ]
-        except (json_format.Error, DecodeError, TypeError) as error:
-            raise ValueError(str(error)) from None
-        return pa.array(texts, pa.string()).cast(shapes.JSON_TEXT.type)
+        texts = decode_each(
+            array, lambda data: exact_json.dumps(self._protobuf.to_json(parse(data))), pa.string()
+        )
+        return casts.checked(*texts)
 
 
 def _is_recursive(message: Any) -> bool:
@@ -365,19 +387,16 @@ def _plan_map(entry: _Plan) -> _Plan:
 
 
 def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
-    """Convert the seconds and nanoseconds of a Timestamp or Duration to Arrow's 64-bit count of nanoseconds."""
+    """Convert the seconds and nanoseconds of a Timestamp or Duration to a 64-bit count of the shape's unit."""
     seconds, nanos = array.flatten()
-    # The earliest time that fits is about -9223372036.85 s, which a Timestamp stores as -9223372037 s plus 0.15 s.
-    # Multiplying those whole seconds would overflow. So for a negative time, one second moves into the nanoseconds.
-    moved_seconds = pc.less(seconds, 0).cast(pa.int64())  # 1 for a negative time, and otherwise 0
-    seconds = pc.add(seconds, moved_seconds)
-    nanos = pc.subtract(nanos, pc.multiply(moved_seconds, _NANOS_PER_SECOND))
-    try:
-        return pc.add_checked(pc.multiply_checked(seconds, _NANOS_PER_SECOND), nanos).view(shape.type)
-    except pa.ArrowInvalid:
-        raise ValueError(
-            "a Timestamp is outside the years 1678 to 2261, or a Duration exceeds 292 years"
-        ) from None
+    nanos_per_unit = _NANOS_PER_UNIT[shape.type.unit]
+    units_per_second = _NANOS_PER_SECOND // nanos_per_unit
+    units = pc.add(pc.multiply(seconds, units_per_second), pc.divide(nanos, nanos_per_unit))
+    # A count that overflows wraps around by 2**64, so it is far from the same count as a float.
+    estimate = pc.multiply(seconds.cast(pa.float64(), safe=False), float(units_per_second))
+    overflows = pc.greater(pc.abs(pc.subtract(estimate, units.cast(pa.float64(), safe=False))), 2.0**63)
+    errors = pc.if_else(overflows, _OUT_OF_RANGE[shape.type.unit], None)
+    return casts.checked(pc.if_else(overflows, None, units).view(shape.type), errors)
 
 
 def _to_decimal_text(array: pa.Array) -> pa.Array:

@@ -7,7 +7,7 @@ The records of one topic may use many schemas, even of different formats, but a 
    sample of the first records. It merges them into one shape, which then never changes.
 2. `decode` groups the rows by schema, has the worker process decode each group to that shape, and restores their order.
 
-A record with a schema that was not known in the first phase is decoded if it fits the shape, and is an error otherwise.
+A record with a schema that was not known in the first phase keeps the fields that fit the shape.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from strandline_cli.schemas.columnar import shapes
 from strandline_cli.schemas.columnar.catalog import Catalog, SchemaRows
 from strandline_cli.schemas.columnar.client import ColumnWorker, UnusableSchemaError
 from strandline_cli.schemas.columnar.model import DecodedColumn, Group
-from strandline_cli.schemas.columnar.shapes import Shape
+from strandline_cli.schemas.columnar.shapes import ListOf, Record, Shape, Union
 from strandline_cli.schemas.model import JSON, PROTOBUF, LimitError, Schema, SchemaError
 
 
@@ -43,7 +43,9 @@ class RegisteredColumns:
         schemas_outside_subject = sorted({group.schema for group in sample} - set(catalog.versions))
         schemas = [*catalog.versions, *schemas_outside_subject]
         self._json_shape = self._choose_json_shape(schemas, sample, json_shape)
-        self.shape: Shape = self._unite_shapes(schemas, sample)
+        self.versions = self._usable_shapes(schemas, sample)
+        """The shapes of the single schemas and messages."""
+        self.shape: Shape = functools.reduce(shapes.merge, self.versions)
         self._type = shapes.arrow_type(self.shape)
 
     def _choose_json_shape(
@@ -56,15 +58,15 @@ class RegisteredColumns:
                 raise SchemaError(
                     f"`schema` is only for JSON, but the registry gives the type of {self._catalog.subject}"
                 )
-            return given
+            return _with_unions(given, self._worker.infer_json(pa.array([], pa.binary()), json_schemas))
         if not json_schemas:
             return None
         chunks = [group.data for group in sample if group.schema.type == JSON]
         values = pa.chunked_array(chunks, pa.binary()).combine_chunks()
         return self._worker.infer_json(values, json_schemas)
 
-    def _unite_shapes(self, schemas: list[Schema], sample: list[SchemaRows]) -> Shape:
-        """Return a shape that holds the records of all usable schemas."""
+    def _usable_shapes(self, schemas: list[Schema], sample: list[SchemaRows]) -> list[Shape]:
+        """Return the shapes of all usable schemas. Raises SchemaError if there is none."""
         # A Protobuf schema may declare many messages, of which most are only used as fields. So only the messages that
         # the sample's records have become part of the shape.
         message_names: set[str] = set()
@@ -77,7 +79,7 @@ class RegisteredColumns:
         if self._json_shape is not None:
             usable_shapes.append(self._json_shape)
         if usable_shapes:
-            return functools.reduce(shapes.merge, usable_shapes)
+            return usable_shapes
         if self._rejection_reasons:
             raise SchemaError(self._rejection_reasons[0])
         raise SchemaError(f"{self._catalog.subject} declares no message")
@@ -132,3 +134,20 @@ class RegisteredColumns:
         self._catalog.reject(schema, reason)
         self._rejection_reasons.append(reason)
         return []
+
+
+def _with_unions(given: Shape, declared: Shape) -> Shape:
+    """Return the user's shape, with a union for each struct that has the branches of a declared union.
+
+    The user may pass the type of an earlier read, in which a union looks like any other struct.
+    """
+    if isinstance(given, ListOf) and isinstance(declared, ListOf):
+        return ListOf(_with_unions(given.item, declared.item))
+    if not isinstance(given, Record) or not isinstance(declared, Record | Union):
+        return given
+    fields = {
+        name: _with_unions(field, declared.fields.get(name, shapes.NULL))
+        for name, field in given.fields.items()
+    }
+    is_union = isinstance(declared, Union) and len(fields) > 1 and fields.keys() <= declared.fields.keys()
+    return Union(fields) if is_union else Record(given.name, fields)

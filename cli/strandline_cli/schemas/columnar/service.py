@@ -4,8 +4,9 @@
 |---|---|---|
 | start | none | None; the request only makes the worker import this module, and so pyarrow |
 | infer_json | sample, JSON Schemas | the shape (the column type) for that JSON |
-| decode_json | shape, target shape, column | values and errors |
-| message_names, shapes, decode | schema handle, schema type, the method's arguments | see `ColumnFormat` |
+| declared_json, json_name | JSON Schema | its `DeclaredJson`, or its name |
+| decode_json | leniency, shape, target shape, column | values and errors |
+| a method of `ColumnFormat` | schema handle, schema type, leniency, the method's arguments | see `ColumnFormat` |
 
 Arrays cross the pipe in Arrow's IPC format, and shapes as pickles. Apart from the compiled schemas, the worker keeps
 only caches between requests. So if it is stopped for exceeding a limit, a new worker can continue with the next
@@ -20,9 +21,9 @@ from typing import Any, Protocol
 
 import pyarrow as pa
 
-from strandline_cli.schemas.columnar.json_inference import infer
+from strandline_cli.schemas.columnar.json_inference import declared_by, infer, name_of
 from strandline_cli.schemas.columnar.json_values import JsonColumns
-from strandline_cli.schemas.columnar.model import DecodedColumn, from_ipc, to_ipc
+from strandline_cli.schemas.columnar.model import DecodedColumn, Leniency, from_ipc, to_ipc
 from strandline_cli.schemas.columnar.shapes import Shape
 from strandline_cli.schemas.model import AVRO, Schema, SchemaError
 
@@ -35,6 +36,10 @@ class ColumnFormat(Protocol):
 
     def message_names(self, sample: pa.Array) -> list[str]:
         """Return the full name of each Protobuf message of which the sample has a valid record. Avro has none."""
+        ...
+
+    def message_of_each(self, column: pa.Array) -> pa.Array:
+        """Return the full name of each row's Protobuf message, or null if the row names none."""
         ...
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
@@ -59,14 +64,19 @@ def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
         return None
     if operation == "infer_json":
         return _infer_json(*arguments)
+    if operation == "declared_json":
+        return pickle.dumps(declared_by(Schema(*arguments)))
+    if operation == "json_name":
+        return name_of(Schema(*arguments))
     if operation == "decode_json":
-        shape, target, column = arguments
-        return to_ipc(*_json_columns(shape).decode(_array_of(column), _unpickle(target)))
+        leniency, shape, target, column = arguments
+        decoder = _json_columns(shape, Leniency(*leniency))
+        return to_ipc(*decoder.decode(_array_of(column), _unpickle(target)))
     # The other operations use a compiled schema, which may turn out to have no Arrow type. They return `(reason, None)`
     # in that case, and otherwise `(None, result)`.
-    schema_handle, schema_type, *arguments_of_format = arguments
+    schema_handle, schema_type, leniency, *arguments_of_format = arguments
     try:
-        columns = _column_format(formats[schema_handle], schema_type)
+        columns = _column_format(formats[schema_handle], schema_type, Leniency(*leniency))
         return None, _call_format(columns, operation, *arguments_of_format)
     except SchemaError as error:
         return str(error), None
@@ -75,6 +85,8 @@ def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
 def _call_format(columns: ColumnFormat, operation: str, *arguments: Any) -> Any:
     if operation == "message_names":
         return columns.message_names(_array_of(arguments[0]))
+    if operation == "message_of_each":
+        return to_ipc(columns.message_of_each(_array_of(arguments[0])))
     if operation == "shapes":
         return pickle.dumps(columns.shapes(arguments[0]))
     target, column = arguments
@@ -92,20 +104,20 @@ def _array_of(data: bytes) -> pa.Array:
 
 
 @functools.lru_cache(maxsize=100)
-def _column_format(compiled: Any, schema_type: str) -> ColumnFormat:
+def _column_format(compiled: Any, schema_type: str, leniency: Leniency) -> ColumnFormat:
     if schema_type == AVRO:
         from strandline_cli.schemas.columnar.avro import AvroColumns
 
-        return AvroColumns(compiled)
+        return AvroColumns(compiled, leniency)
     from strandline_cli.schemas.columnar.protobuf import ProtobufColumns
 
-    return ProtobufColumns(compiled)
+    return ProtobufColumns(compiled, leniency)
 
 
 @functools.lru_cache(maxsize=1)
-def _json_columns(shape: bytes) -> JsonColumns:
+def _json_columns(shape: bytes, leniency: Leniency) -> JsonColumns:
     """Return the decoder for a pickled shape. Every block of a read has the same shape, so the last decoder is cached."""
-    return JsonColumns(_unpickle(shape))
+    return JsonColumns(_unpickle(shape), leniency)
 
 
 @functools.lru_cache(maxsize=2)

@@ -11,8 +11,8 @@ information. Each schema has its own shape, and `merge` returns one that holds t
 A type is *widened* only if that changes no value, as from int to long. Any other difference gives a *union*, which is a
 struct with one field (*branch*) for each type. Every value may be null, so the rows of version 1 have a null `paid`.
 
-A decoder reads records in their own shape (the *source*), checks with `fits` that the merged shape (the *target*) can
-hold them, and converts the array with `conform`. These functions treat the *root*, the outermost type of a key or
+A decoder reads records in their own shape (the *source*), finds the `fitting_part` that the merged shape (the *target*)
+can hold, and lays the array out with `conform`. These functions treat the *root*, the outermost type of a key or
 value, specially; `merge` explains why.
 """
 
@@ -55,11 +55,32 @@ class Scalar:
 
 
 @dataclasses.dataclass(frozen=True)
+class Origin:
+    """What a schema declares about a record besides its fields' names and types. It reveals what was renamed."""
+
+    full_name: str = ""
+    """The name with its namespace or package. JSON objects have none."""
+    former_names: tuple[str, ...] = ()
+    """The Avro aliases of the record, without namespaces."""
+    aliases: dict[str, list[str]] = dataclasses.field(default_factory=dict)
+    """The Avro aliases of the fields."""
+    numbers: dict[str, int] = dataclasses.field(default_factory=dict)
+    """The Protobuf numbers of the fields."""
+
+    def identities(self, field: str) -> set[str]:
+        """Return texts such as `shop.Order#3` or `shop.Order.total`. Two versions of a field share at least one."""
+        if field in self.numbers:
+            return {f"{self.full_name}#{self.numbers[field]}"}
+        return {f"{self.full_name}.{name}" for name in (field, *self.aliases.get(field, ()))}
+
+
+@dataclasses.dataclass(frozen=True)
 class Record:
     """An Avro record, a Protobuf message or a JSON object."""
 
     name: str
     fields: dict[str, Shape]
+    origin: Origin = dataclasses.field(default_factory=Origin, compare=False)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -88,6 +109,16 @@ class Union:
 
 
 Shape: TypeAlias = Scalar | Record | ListOf | MapOf | Union
+
+
+@dataclasses.dataclass(frozen=True)
+class DeclaredJson:
+    """What a JSON Schema declares. `json_inference` explains explicit and implied types."""
+
+    explicit: Shape
+    complete: Shape
+    """The shape from both the explicit and the implied types."""
+
 
 NULL: Final = Scalar("null", pa.null())
 BOOLEAN: Final = Scalar("boolean", pa.bool_())
@@ -145,51 +176,35 @@ def arrow_type(shape: Shape) -> pa.DataType:
     return pa.struct([(name, arrow_type(field)) for name, field in fields.items()])
 
 
+def has_nanoseconds(data_type: pa.DataType) -> bool:
+    """Return whether a type is a timestamp in nanoseconds."""
+    return bool(pa.types.is_timestamp(data_type) and data_type.unit == "ns")
+
+
+def without_nanoseconds(scalar: Scalar) -> Scalar:
+    """Return a timestamp in nanoseconds as one in microseconds, and any other scalar unchanged."""
+    return Scalar(scalar.name, pa.timestamp("us", scalar.type.tz)) if has_nanoseconds(scalar.type) else scalar
+
+
+def with_scalars(shape: Shape, choose: Callable[[Scalar], Scalar]) -> Shape:
+    """Return a shape with the same layout, in which `choose` has replaced each scalar."""
+    if isinstance(shape, Scalar):
+        return choose(shape)
+    if isinstance(shape, ListOf):
+        return ListOf(with_scalars(shape.item, choose))
+    if isinstance(shape, MapOf):
+        return MapOf(shape.key, with_scalars(shape.value, choose))
+    fields = {name: with_scalars(field, choose) for name, field in shape.fields.items()}
+    return dataclasses.replace(shape, fields=fields)
+
+
 def with_strings(shape: Shape, is_replaced: Callable[[Scalar], bool]) -> Shape:
     """Return a shape in which the scalars that `is_replaced` selects are strings.
 
     `pyarrow.array` cannot build every type from Python strings, for example timestamps. A decoder builds the array with
-    this shape instead, and then gets the real types with `cast`.
+    this shape instead, and then gets the real types with `casts.fit`.
     """
-    if isinstance(shape, Scalar):
-        return STRING if is_replaced(shape) else shape
-    if isinstance(shape, ListOf):
-        return ListOf(with_strings(shape.item, is_replaced))
-    if isinstance(shape, MapOf):
-        return MapOf(shape.key, with_strings(shape.value, is_replaced))
-    fields = {name: with_strings(field, is_replaced) for name, field in shape.fields.items()}
-    return dataclasses.replace(shape, fields=fields)
-
-
-def cast(array: pa.Array, data_type: pa.DataType) -> pa.Array:
-    """Cast each scalar in a nested array to its type in `data_type`. The array must not be a slice of a larger one.
-
-    Arrow's own cast is used only for the scalars, because it damages a nested array of the type null.
-    """
-    if array.type == data_type:
-        return array
-    if pa.types.is_null(array.type):
-        return pa.nulls(len(array), data_type)
-    if pa.types.is_map(data_type):
-        items = cast(array.items, data_type.item_type)
-        return pa.MapArray.from_arrays(array.offsets, array.keys, items, mask=array.is_null())
-    if pa.types.is_list(data_type):
-        items = cast(array.values, data_type.value_type)
-        return pa.ListArray.from_arrays(array.offsets, items, mask=array.is_null())
-    if pa.types.is_struct(data_type):
-        fields = {field.name: _cast_field(array, index, field.type) for index, field in enumerate(data_type)}
-        return struct_array(fields, array.is_null())
-    return array.cast(data_type)
-
-
-def _cast_field(array: pa.StructArray, index: int, data_type: pa.DataType) -> pa.Array:
-    import pyarrow.compute as pc
-
-    if array.type.field(index).type == data_type:
-        return array.field(index)
-    # Where the struct is null, `pyarrow.array` has put an empty string in the field, which would fail a cast to a date.
-    # Unlike `array.field`, `struct_field` returns null in those rows.
-    return cast(pc.struct_field(array, [index]), data_type)
+    return with_scalars(shape, lambda scalar: STRING if is_replaced(scalar) else scalar)
 
 
 def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
@@ -206,8 +221,8 @@ def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
     widened = _widen(first, second, is_root=is_root)
     if widened is not None:
         return widened
-    branches = dict(_branches(first))
-    for name, branch in _branches(second).items():
+    branches = dict(branches_of(first))
+    for name, branch in branches_of(second).items():
         _add_branch(branches, name, branch)
     return Union(branches)
 
@@ -226,7 +241,7 @@ def _add_branch(branches: dict[str, Shape], name: str, branch: Shape) -> None:
             return
 
 
-def _branches(shape: Shape) -> dict[str, Shape]:
+def branches_of(shape: Shape) -> dict[str, Shape]:
     """Return a union's branches by name. Any other shape counts as a union with one branch."""
     return shape.fields if isinstance(shape, Union) else {shape.name: shape}
 
@@ -277,7 +292,7 @@ def fits(source: Shape, target: Shape, *, is_root: bool = True) -> bool:
     if source == NULL:
         return True
     if isinstance(target, Union):
-        return len(_assign_branches(source, target, is_root=is_root)) == len(_branches(source))
+        return len(_assign_branches(source, target, is_root=is_root)) == len(branches_of(source))
     if isinstance(source, Record) and isinstance(target, Record):
         if is_root and source.name != target.name:
             return False
@@ -292,14 +307,46 @@ def fits(source: Shape, target: Shape, *, is_root: bool = True) -> bool:
     return isinstance(source, Scalar) and _widen(target, source, is_root=False) == target
 
 
+def fitting_part(source: Shape, target: Shape, *, drops_unknown: bool, is_root: bool = True) -> Shape:
+    """Return `source` with NULL in place of each part that `target` cannot hold.
+
+    With `drops_unknown`, a field that the target's record lacks is removed instead.
+    """
+
+    def part_of(inner_source: Shape, inner_target: Shape) -> Shape:
+        return fitting_part(inner_source, inner_target, drops_unknown=drops_unknown, is_root=False)
+
+    if fits(source, target, is_root=is_root):
+        return source
+    if isinstance(target, Union):
+        assigned = _assign_branches(source, target, is_root=is_root)
+        unassigned = {name: branch for name, branch in target.fields.items() if name not in assigned}
+        branches = dict(branches_of(source))
+        for name in branches.keys() - assigned.values():
+            branches[name] = part_of(branches[name], unassigned.get(name, NULL))
+        return Union(branches) if isinstance(source, Union) else branches[source.name]
+    if isinstance(source, Record) and isinstance(target, Record):
+        if is_root and source.name != target.name:
+            return NULL
+        names = [name for name in source.fields if name in target.fields or not drops_unknown]
+        fields = {name: part_of(source.fields[name], target.fields.get(name, NULL)) for name in names}
+        return Record(source.name, fields)
+    if isinstance(source, ListOf) and isinstance(target, ListOf):
+        return ListOf(part_of(source.item, target.item))
+    if isinstance(source, MapOf) and isinstance(target, MapOf) and source.key == target.key:
+        return MapOf(source.key, part_of(source.value, target.value))
+    return NULL
+
+
 def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str, str]:
     """Decide which branch of the union `target` receives each branch of `source`.
 
     The result maps the name of a target branch to the name of its source branch. Branches with equal names are paired
     first. Each remaining source branch takes the first free target branch that it fits, and is left out if there is
-    none.
+    none. At the root and in a union, a record's name is part of its meaning, so it takes no branch of another record.
     """
-    branches = _branches(source)
+    branches = {name: branch for name, branch in branches_of(source).items() if branch != NULL}
+    do_names_matter = is_root or isinstance(source, Union)
     shared_names = [name for name in branches if name in target.fields]
     assigned = {
         name: name for name in shared_names if fits(branches[name], target.fields[name], is_root=False)
@@ -308,16 +355,16 @@ def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str
         if source_name in assigned.values():
             continue
         for target_name, candidate in target.fields.items():
-            if target_name not in assigned and fits(branch, candidate, is_root=is_root):
+            if target_name not in assigned and fits(branch, candidate, is_root=do_names_matter):
                 assigned[target_name] = source_name
                 break
     return assigned
 
 
 def conform(array: pa.Array, source: Shape, target: Shape, *, is_root: bool = True) -> pa.Array:
-    """Convert an array of the shape `source` to the shape `target`. Raises ValueError if a value is out of range.
+    """Give an array of the shape `source` the layout of `target`. Its scalars keep their types.
 
-    The caller must have checked the shapes with `fits`, and the array must not be a slice of a larger one.
+    `source` must be a `fitting_part`, and the array must not be a slice of a larger one.
     """
     # Two shapes are equal even if their fields are in another order, so the Arrow types must be compared too.
     if source == target and array.type == arrow_type(target):
@@ -325,7 +372,7 @@ def conform(array: pa.Array, source: Shape, target: Shape, *, is_root: bool = Tr
     if source == NULL:
         return pa.nulls(len(array), arrow_type(target))
     if isinstance(target, Scalar):
-        return array.cast(target.type)
+        return array
     nulls = array.is_null()
     if isinstance(target, ListOf):
         assert isinstance(source, ListOf), "it fits"
@@ -344,7 +391,7 @@ def _conform_fields(
     """Return an array for each field of `target`. A field without a counterpart in `source` is null."""
     if isinstance(target, Union):
         source_names = _assign_branches(source, target, is_root=is_root)
-        source_shapes = _branches(source)
+        source_shapes = branches_of(source)
         source_arrays = _children(array) if isinstance(source, Union) else {source.name: array}
     else:
         assert isinstance(source, Record), "it fits"

@@ -12,11 +12,13 @@ import pyarrow as pa
 import pytest
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.schema import Schema
+from pyiceberg.types import LongType
 from tests.harness.schema_registry import FakeRegistry
 from tests.harness.tables import raw_rows, spec_of
 
 from strandline_cli.schemas.columnar import catalog
 from strandline_cli.table import schema
+from strandline_cli.table.column_notes import Column
 from strandline_cli.table.converter import Converter
 from strandline_cli.table.errors import ProblemError
 from strandline_cli.table.values import ValueDecoder
@@ -132,7 +134,7 @@ def test_fields_appear_with_their_first_record_and_removed_ones_stay(registry, c
 def test_a_value_that_overflows_its_column_is_an_error(registry, convert):
     kind = {"type": "long", "logicalType": "timestamp-millis"}
     rows = convert(*(avro(registry, {"at": time_ms}, at=kind) for time_ms in (0, 1 << 62)))
-    assert rows["value"] == [{"at": datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)}, None]
+    assert rows["value"] == [{"at": datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)}, {"at": None}]
     assert rows["error"][1]
 
 
@@ -173,7 +175,7 @@ def test_the_wrong_registry_is_not_a_bad_record():
             converter_for(spec, decoder).convert(raw_rows([b"\0\0\0\0\1\2"]))
         empty.respond = lambda *_: (403, {})
         with pytest.raises(ProblemError, match="denies access"):
-            decoder.decode(pa.array([b"\0\0\0\0\1\2"]), is_first=False)
+            decoder.decode(pa.array([b"\0\0\0\0\1\2"]), Column(LongType()))
 
 
 @pytest.mark.parametrize("fault", ["emptied", "misrouted"])
@@ -184,14 +186,14 @@ def test_a_registry_that_loses_all_schemas_is_not_a_bad_record(fault):
     ):
         registry.register("shop.Order", "long")
         unknown_id = pa.array([b"\0\0\0\0\7\2"])
-        (group,) = decoder.decode(unknown_id, is_first=False)
+        (group,) = decoder.decode(unknown_id, Column(LongType()))
         assert group.result.errors.to_pylist() == ["the registry has no schema 7"]
         if fault == "emptied":
             registry.schemas, registry.subjects = [], {}
         else:
             registry.respond = lambda *_: (404, {})
         with pytest.raises(ProblemError, match="has no schemas"):
-            decoder.decode(pa.array([b"\0\0\0\0\1\2"]), is_first=False)
+            decoder.decode(pa.array([b"\0\0\0\0\1\2"]), Column(LongType()))
 
 
 def test_declared_columns_and_keys():

@@ -1,0 +1,210 @@
+"""A valid record keeps every field that fits, and no value changes its column or its meaning unnoticed."""
+
+from datetime import UTC, datetime, time
+
+import pyarrow as pa
+import pytest
+from pyiceberg.types import LongType, NestedField
+from tests.harness.table_rows import MemoryTable, Producer, record
+
+from strandline_cli.table.column_notes import Column, Notes
+from strandline_cli.table.converter import IncompatibleRowError
+
+CARD, CASH = record("Card", cents="long"), record("Cash", cents="long")
+CENTS = pa.struct({"cents": pa.int64()})
+
+
+@pytest.fixture
+def producer():
+    return Producer()
+
+
+def declared(**types):
+    return {"format": "json", "columns": [{"name": name, "type": text} for name, text in types.items()]}
+
+
+def payment(producer, branches, name="Card"):
+    return producer.avro(record("Order", pay=["null", *branches]), {"pay": (name, {"cents": 50})})
+
+
+def test_both_remedies_for_an_unknown_field_work(producer):
+    table, data = MemoryTable(producer, **declared(id="long")), b'{"id":1,"new":2}'
+    rows = table.append(data)
+    assert (rows["value"], rows["raw"]) == ([{"id": 1}], [data])
+    assert rows["error"][0].endswith("in spec.values.columns, or set spec.values.ignoreUnknownFields")
+    for options in (table.options | {"ignoreUnknownFields": True}, declared(id="long", new="long")):
+        table.options = options
+        rows = table.append(data)
+        assert (rows["error"], rows["raw"]) == ([None], [None])
+
+
+def test_each_row_names_its_schema_and_its_type(producer):
+    text = "package shop; message A { message Item { int64 n = 1; } } message Item { int64 n = 1; }"
+    rows = MemoryTable(producer).append(
+        producer.avro(record("bank.Deposited", n="long"), {"n": 1}),
+        None,
+        producer.protobuf(text, {"n": 1}, "shop.Item"),
+        producer.protobuf(text, {"n": 1}, "shop.A.Item"),
+        producer.json({"title": "Note", "properties": {"n": {"type": "integer"}}}, {"n": 1}),
+        producer.avro([CARD, CASH], ("Cash", {"cents": 1})),
+    )
+    assert rows["schema_id"] == [1, None, 2, 2, 3, 4]
+    assert rows["schema_name"] == ["bank.Deposited", None, "shop.Item", "shop.A.Item", "Note", "Cash"]
+
+
+def test_a_record_keeps_its_columns_when_it_joins_a_union(producer):
+    both = [CARD, CASH]
+    records = [
+        payment(producer, [CARD]),
+        payment(producer, both),
+        payment(producer, both, "Cash"),
+        payment(producer, [CASH], "Cash"),
+    ]
+    card, cash = {"pay": {"cents": 50, "Cash": None}}, {"pay": {"cents": None, "Cash": {"cents": 50}}}
+    assert MemoryTable(producer).append(*records)["value"] == [card, card, cash, cash]
+
+
+def test_a_union_stalls_a_table_that_does_not_know_its_record(producer):
+    table = MemoryTable(producer, pa.struct({"pay": CENTS}))
+    with pytest.raises(
+        IncompatibleRowError, match=r"value.pay.cents in the table would move to value.pay.Card.cents"
+    ):
+        table.append(payment(producer, [CARD, CASH]))
+
+
+def test_a_table_whose_values_have_moved_already_continues(producer):
+    table = MemoryTable(
+        producer, pa.struct({"pay": pa.struct({"cents": pa.int64(), "Card": CENTS, "Cash": CENTS})})
+    )
+    old, new = table.append(payment(producer, [CARD]), payment(producer, [CARD, CASH]))["value"]
+    assert (old["pay"]["cents"], new["pay"]["Card"]) == (50, {"cents": 50})
+
+
+def test_keep_raw_leaves_out_only_the_conflicting_field(producer):
+    first = producer.avro(record("Order", id="long", code="long"), {"id": 1, "code": 7})
+    second = producer.avro(record("Order", id="long", code="string"), {"id": 2, "code": "x"})
+    rows = MemoryTable(producer, onIncompatible="KeepRaw").append(first, second)
+    assert (rows["value"][1], rows["raw"]) == ({"id": 2, "code": None}, [None, second])
+    assert rows["error"] == [None, "value.code is long in the table, but string in the record"]
+
+
+def test_a_renamed_field_fills_both_columns_and_is_reported_once(producer):
+    table = MemoryTable(producer)
+    table.append(producer.protobuf("message Order { int64 sum = 1; }", {"sum": 5}))
+    for _ in range(2):
+        rows = table.append(producer.protobuf("message Order { int64 total = 1; }", {"total": 6}))
+        assert rows["value"] == [{"sum": 6, "total": 6}]
+    assert table.warnings == [
+        "a schema has renamed value.sum to value.total, and both columns get its values"
+    ]
+
+
+@pytest.mark.parametrize("existing", [None, pa.struct({"u": pa.int64(), "U_1": pa.int64()})])
+def test_names_that_differ_in_case_keep_their_columns_in_any_order(producer, existing):
+    table = MemoryTable(producer, existing)
+    for names in ("uU", "Uu"):
+        data = producer.avro(record("Book", **dict.fromkeys(names, "long")), {"u": 1, "U": 2})
+        assert table.append(data)["value"] == [{"u": 1, "U_1": 2}]
+    assert len(table.warnings) == 1
+
+
+@pytest.mark.parametrize(
+    ("existing", "value"),
+    [
+        (None, {"log_level": "a", "log": {"level": "b"}}),
+        (pa.struct({"log.level": pa.string()}), {"log.level": "a", "log": {"level_1": "b"}}),
+    ],
+)
+def test_a_name_with_a_dot_beside_an_object(producer, existing, value):
+    table = MemoryTable(
+        producer, existing, **declared(**{"log.level": "string", "log": "struct<level: string>"})
+    )
+    for _ in range(2):
+        assert table.append(b'{"log.level":"a","log":{"level":"b"}}')["value"] == [value]
+    assert len(table.warnings) == 1
+
+
+@pytest.mark.parametrize(
+    "part",
+    [
+        {"enum": ["paid", None]},
+        {"const": "paid"},
+        {"if": {}, "then": {"type": "string"}},
+        {"$ref": "#text"},
+        {"$ref": "order.json#/definitions/text"},
+    ],
+)
+def test_an_implied_type_applies_to_new_columns_and_no_column_changes_its_quoting(producer, part):
+    shared = {
+        "$id": "https://example.com/order.json",
+        "definitions": {"text": {"$id": "#text", "type": "string"}},
+    }
+    records = [
+        producer.json(shared | {"properties": {"state": state}}, {"state": "paid"})
+        for state in (part, {"type": "string"}, {})
+    ]
+    assert MemoryTable(producer).append(*records)["value"] == [{"state": "paid"}] * 3
+    existing = MemoryTable(producer, pa.struct({"state": pa.string()}))
+    assert existing.append(*records)["value"] == [{"state": '"paid"'}] * 3
+
+
+@pytest.mark.parametrize("moment", [datetime.min, datetime.max])  # noqa: DTZ901 - the test adds the zone
+def test_every_year_fits_and_nanoseconds_are_cut(producer, moment):
+    text, expected = moment.isoformat(timespec="microseconds") + "999Z", [{"at": moment.replace(tzinfo=UTC)}]
+    proto = 'import "google/protobuf/timestamp.proto"; message Plan { google.protobuf.Timestamp at = 1; }'
+    assert MemoryTable(producer).append(producer.protobuf(proto, {"at": text}))["value"] == expected
+    assert (
+        MemoryTable(producer, **declared(at="timestamptz")).append(b'{"at":"%s"}' % text.encode())["value"]
+        == expected
+    )
+
+
+@pytest.mark.parametrize(("spark_types", "opens"), [(True, "09:30:00.000000"), (False, time(9, 30))])
+def test_spark_types_apply_only_to_new_columns(producer, spark_types, opens):
+    data = producer.avro(
+        record("Shop", opens={"type": "int", "logicalType": "time-millis"}), {"opens": time(9, 30)}
+    )
+    table = MemoryTable(producer)
+    for option in (spark_types, not spark_types):
+        table.options["sparkTypes"] = option
+        assert table.append(data)["value"] == [{"opens": opens}]
+    assert len(table.warnings) == (0 if spark_types else 1)
+
+
+@pytest.mark.parametrize("comment", ["", "In cents.", "strandline:{not notes"])
+def test_notes_keep_a_users_comment(comment):
+    notes = Notes(name="U", identities=("Order#1",))
+    text = Column.of(NestedField(1, "n", LongType(), doc=comment)).comment_with(notes)
+    assert Column.of(NestedField(1, "n", LongType(), doc=text)) == Column(LongType(), notes, comment)
+
+
+def test_an_old_producer_fills_a_column_that_a_later_record_adds(producer):
+    old, new = (
+        producer.protobuf(f"message Order {{ int64 {name} = 1; }}", {name: 5}) for name in ("sum", "total")
+    )
+    assert MemoryTable(producer).append(old, new, old)["value"] == [{"sum": 5, "total": 5}] * 3
+
+
+def test_an_alias_with_another_type_stalls_unless_the_table_has_both_columns(producer):
+    renamed = record("Order") | {"fields": [{"name": "total", "aliases": ["sum"], "type": "double"}]}
+    old, new = producer.avro(record("Order", sum="long"), {"sum": 1}), producer.avro(renamed, {"total": 1.5})
+    with pytest.raises(IncompatibleRowError, match=r"value\.sum is long"):
+        MemoryTable(producer).append(old, new)
+    table = MemoryTable(producer, pa.struct({"sum": pa.int64(), "total": pa.float64()}))
+    for _ in range(2):
+        assert table.append(new, old)["value"] == [{"sum": None, "total": 1.5}, {"sum": 1, "total": None}]
+
+
+def test_a_json_schema_can_give_an_unsigned_range_and_a_tuple(producer):
+    largest = 2**64 - 1
+    properties = {
+        "hash": {"type": "integer", "minimum": 0, "maximum": largest},
+        "pair": {"items": [{"const": 2}, {"type": "string"}]},
+    }
+    data, table = (
+        producer.json({"properties": properties}, {"hash": largest, "pair": [2, "a"]}),
+        MemoryTable(producer),
+    )
+    pair = [{"string": None, "long": 2}, {"string": "a", "long": None}]
+    for _ in range(2):
+        assert table.append(data)["value"] == [{"hash": largest, "pair": pair}]
