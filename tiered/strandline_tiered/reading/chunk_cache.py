@@ -19,6 +19,9 @@ from typing import Generic, NamedTuple, TypeVar
 
 V = TypeVar("V")
 
+_MIN_ENTRIES = 8192
+_BYTES_PER_ENTRY = 16 << 10
+"""The cache has one entry for this many bytes of its limit, because a tiny entry needs far more memory than its size."""
 _RETIRED_SHARE = 6
 """Retired entries are evicted before all others as long as they occupy more than the cache's limit divided by this."""
 
@@ -56,6 +59,7 @@ class ChunkCache(Generic[V]):
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
+        self._max_entries = max(limit_bytes // _BYTES_PER_ENTRY, _MIN_ENTRIES)
         self.used_bytes = 0
         """The size of all entries and reservations."""
         # Least recently used first.
@@ -110,7 +114,7 @@ class ChunkCache(Generic[V]):
         if not self.can_reserve(size):
             raise MemoryError(f"no room for {size} bytes beside {self._reserved_bytes} of {self.limit_bytes}")
         evicted: list[Evicted[V]] = []
-        while self.used_bytes + size > self.limit_bytes:
+        while self.used_bytes + size > self.limit_bytes or len(self._entries) >= self._max_entries:
             has_many_retired = self._retired_bytes > self.limit_bytes // _RETIRED_SHARE
             eviction_order = self._retired if has_many_retired else self._entries
             name = next(iter(eviction_order))

@@ -28,6 +28,9 @@ logger = logging.getLogger(__name__)
 MAGIC = b"STRNDCHK"
 MAX_PENDING = 2
 """Maximum number of chunks held in memory while they wait to be written. Further chunks are not cached."""
+_MIN_FILES = 1024
+_BYTES_PER_FILE = 64 << 10
+"""The cache has one file for this many bytes of its limit, so that tiny chunks cannot use up the volume's inodes."""
 _HEAD = struct.Struct(">8sI")
 _NAME = struct.Struct(">H")
 _START = struct.Struct(">Q")
@@ -57,6 +60,7 @@ class DiskCache:
     ) -> None:
         self._directory = Path(directory)
         self._limit_bytes = limit_bytes
+        self._max_files = max(limit_bytes // _BYTES_PER_FILE, _MIN_FILES)
         self._in_thread = in_thread
         # The size of each file, least recently used first.
         self._sizes: OrderedDict[ChunkName, int] = OrderedDict()
@@ -91,7 +95,7 @@ class DiskCache:
         size = len(head) + len(data)
         if size > self._limit_bytes:
             return
-        while self.used_bytes + size > self._limit_bytes:
+        while self.used_bytes + size > self._limit_bytes or len(self._sizes) >= self._max_files:
             self._evict(next(iter(self._sizes)))
         self._sizes[name] = size
         self.used_bytes += size

@@ -18,7 +18,6 @@ The default check compares each segment's size and footer with its entry. A *dee
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import dataclass, field
@@ -50,10 +49,11 @@ from strandline_tiered.reading.inspection import (
 )
 from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.reading.segment_check import MakeLogCheck, WrongIndex, check_deeply, check_segment
+from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
 
-AT_ONCE = 16
+LARGE_READS_AT_ONCE = 16
 _ATTEMPTS = 5
 """Number of manifests tried per partition before findings are reported even though newer manifests keep appearing."""
 
@@ -116,13 +116,13 @@ class Verifier:
         report: Callable[[Finding], None],
         *,
         log_check: MakeLogCheck | None = None,
-        at_once: int = AT_ONCE,
+        at_once: int = OBJECTS_AT_ONCE,
     ) -> None:
         self._store = store
         self._report = report
         self._log_check = log_check
         self._at_once = at_once
-        self._segment_slots = asyncio.Semaphore(at_once)
+        self._segment_slots = ObjectSlots(at_once, LARGE_READS_AT_ONCE)
         self._cluster_ids: set[UUID] = set()
         """The clusters seen so far, whose restore points are checked at the end."""
         self.totals = Totals()
@@ -309,7 +309,8 @@ class Verifier:
 
     async def _check_parts(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
         async def check(entry: Entry) -> None:
-            async with self._segment_slots:
+            read_bytes = 0 if self._log_check is None else entry.object_bytes
+            async with self._segment_slots.slot(read_bytes):
                 await self._check_entry(keys, entry, result)
 
         await for_each(self._walk_entries(keys, manifest, result), check, at_once=self._at_once)

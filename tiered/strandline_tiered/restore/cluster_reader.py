@@ -31,10 +31,11 @@ from strandline_tiered.protocol.newest_objects import load_newest_offsets, load_
 from strandline_tiered.reading.inspection import newest_manifest, read_manifest, read_page, scan
 from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.restore.plan import FoundPartition, FoundTopic
+from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
 
-READS_AT_ONCE = 16
+READS_AT_ONCE = OBJECTS_AT_ONCE
 _ATTEMPTS = 5
 """Number of manifests tried per partition if its old leader is unexpectedly still writing newer ones."""
 

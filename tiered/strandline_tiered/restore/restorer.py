@@ -10,7 +10,6 @@ again only if it is corrupt. At most `at_once` partitions and `at_once` segments
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
@@ -25,10 +24,11 @@ from strandline_tiered.formats.topic_manifest import encode_topic_manifest
 from strandline_tiered.reading.segment_check import MakeLogCheck
 from strandline_tiered.restore.plan import ObjectCopy, OffsetsPlan, PartitionPlan, TopicPlan
 from strandline_tiered.restore.segment_copier import SegmentCopier
+from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, put_verified
 from strandline_tiered.stores.workers import for_each
 
-COPIES_AT_ONCE = 8
+LARGE_COPIES_AT_ONCE = 8
 T = TypeVar("T")
 
 
@@ -56,7 +56,7 @@ class BucketRestore:
         store: ObjectStore,
         *,
         log_check: MakeLogCheck | None = None,
-        at_once: int = COPIES_AT_ONCE,
+        at_once: int = OBJECTS_AT_ONCE,
         changed: Callable[[Progress], None] = lambda _: None,
         source: ObjectStore | None = None,
         is_same_bucket: bool = False,
@@ -65,7 +65,7 @@ class BucketRestore:
         self._store = store
         self._copier = SegmentCopier(store, log_check, source, is_same_bucket=is_same_bucket)
         self._at_once = at_once
-        self._copy_slots = asyncio.Semaphore(at_once)
+        self._copy_slots = ObjectSlots(at_once, LARGE_COPIES_AT_ONCE)
         self._report_progress = changed
         self.progress = Progress()
 
@@ -146,11 +146,12 @@ class BucketRestore:
             existing_keys = {info.key async for info in self._store.list(plan.keys.prefix)}
 
         async def copy(planned: ObjectCopy) -> None:
-            async with self._copy_slots:
+            source = planned.entry if planned.derivation is None else planned.derivation.source
+            async with self._copy_slots.slot(source.object_bytes):
                 await self._copy(plan, planned, exists=planned.target in existing_keys)
                 done.append(planned.entry)
 
-        await for_each(_as_async_iterator(plan.copies), copy, at_once=self._at_once)
+        await for_each(_as_async_iterator(plan.copies), copy, at_once=min(self._at_once, len(plan.copies)))
         for key, data in plan.pages.items():
             await self._store.put(key, (data,))
         await self._store.put(plan.keys.key(plan.manifest.name), (encode_manifest(plan.manifest),))
