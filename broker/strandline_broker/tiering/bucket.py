@@ -638,7 +638,13 @@ class Tiering:
         # After a leader change, the uploaded data may end within the active segment.
         if not log.active.base_offset < offset < log.end_offset:
             offset = log.active.base_offset
-        return self._age_ms(log, offset) > self._upload_deadline_ms(log)
+        is_overdue = self._age_ms(log, offset) > self._upload_deadline_ms(log)
+        return is_overdue and not self.has_blocked_backlog(archiver)
+
+    def has_blocked_backlog(self, archiver: Archiver) -> bool:
+        """Return whether a sealed segment waits while uploads fail. Another seal would then only add files."""
+        is_blocked = archiver.is_failing or archiver.state.phase is ArchiverPhase.STUCK
+        return is_blocked and _first_offset_to_upload(archiver) < archiver.partition.log.active.base_offset
 
     def _upload_deadline_ms(self, log: Log) -> int:
         """Return the age at which a record must be sealed, so that its upload can begin."""

@@ -138,8 +138,8 @@ class Points(Feature):
         """Note what each attempt promises."""
         prepare, history, loop = Attempt._prepare, self.world.history, self.world.cluster.loop
 
-        async def observed(attempt: Attempt, interval_ms: int) -> None:
-            await prepare(attempt, interval_ms)
+        async def observed(attempt: Attempt, interval_ms: int, *, is_paced: bool) -> None:
+            await prepare(attempt, interval_ms, is_paced=is_paced)
             confirmed = frozenset(txn for txn in history.transactions if txn.outcome is Outcome.COMMITTED)
             self._promises[attempt._name] = Promise(
                 loop.time(), confirmed, dict(self.journal.delete_requests)

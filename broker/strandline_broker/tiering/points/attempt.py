@@ -137,10 +137,10 @@ class Attempt:
         self._slices = self._capture_view()
         self.brokers: tuple[int, ...] = ()
 
-    async def run(self, interval_ms: int) -> None:
+    async def run(self, interval_ms: int, *, is_paced: bool) -> None:
         """Run all steps. Raises AttemptError, after it has told the brokers to abandon the attempt."""
         try:
-            await self._prepare(interval_ms)
+            await self._prepare(interval_ms, is_paced=is_paced)
             for step in (Step.HOLD, Step.OFFSETS, Step.CUT, Step.RELEASE):
                 await self._send_step(step, self.brokers)
             await self._verify()
@@ -182,7 +182,7 @@ class Attempt:
                 for index in range(first + present, min(first + SLICE_SIZE, topic.partitions)):
                     yield topic_id, index
 
-    async def _prepare(self, interval_ms: int) -> None:
+    async def _prepare(self, interval_ms: int, *, is_paced: bool) -> None:
         """Assign each partition to its leader, set `brokers` to those leaders, and send them Prepare."""
         assigned: dict[int, _Assigned] = defaultdict(_Assigned)
         omitted = dict.fromkeys(self._partitions_without_slice(), "its PartitionSet is missing")
@@ -203,7 +203,9 @@ class Attempt:
         self._leave_uncovered(omitted)
         await self._exchange(
             {
-                broker_id: Request(Step.PREPARE, self._name, assigned[broker_id], interval_ms, self._previous)
+                broker_id: Request(
+                    Step.PREPARE, self._name, assigned[broker_id], interval_ms, self._previous, is_paced
+                )
                 for broker_id in self.brokers
             }
         )

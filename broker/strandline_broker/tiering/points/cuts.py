@@ -10,12 +10,14 @@ drives these transitions for the steps of an attempt (design section 7.8):
        +-------------+--leadership lost, or the upload takes too long--> uncovered
 
 A partition is unfrozen as soon as it is covered or uncovered. This module uploads nothing itself. It rolls the
-active segment, and leaves the upload to the partition's `Archiver`.
+active segment, and leaves the upload to the partition's `Archiver`. A roll costs several syncs, so the logs take turns
+instead of competing with producers all at once.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
@@ -39,6 +41,9 @@ MAX_BLOCKED_S = 900.0
 """The upper limit of that wait, for long intervals."""
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""
+ROLLS_PER_S = 25
+ROLLING_SHARE = 0.25
+"""Logs roll faster than `ROLLS_PER_S` if they would otherwise need more than this share of the interval."""
 POLL_INTERVAL_S = 0.2
 _YIELD_AFTER_S = 0.002
 """How long a pass over the partitions may run before it lets other tasks use the event loop."""
@@ -86,24 +91,41 @@ class PartitionCuts:
             else:
                 self._cuts[key] = _cut_of(archiver.partition)
 
-    async def upload(self, interval_s: float) -> None:
-        """Return when every partition is covered or uncovered."""
+    async def upload(self, interval_s: float, *, is_paced: bool) -> None:
+        """Return when every partition is covered or uncovered. Unless `is_paced`, all logs roll at once."""
         began = self._clock.monotonic()
+        delays_s = self._roll_delays_s(interval_s) if is_paced else {}
         while self._frozen:
             yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             for key, archiver in list(self._frozen.items()):
                 now = self._clock.monotonic()
-                problem = self._advance(key, archiver)
-                if problem and now > began + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
+                turn_at = began + delays_s.get(key, 0.0)
+                problem = self._advance(key, archiver, may_roll=now >= turn_at)
+                if problem and now > turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
                     self._leave_uncovered(key, problem)
-                elif key in self._frozen and now > began + max(interval_s, MIN_UPLOAD_LIMIT_S):
+                elif key in self._frozen and now > turn_at + max(interval_s, MIN_UPLOAD_LIMIT_S):
                     self._leave_uncovered(key, "the upload took too long")
                 if now >= yield_at:
                     await asyncio.sleep(0)
                     yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             await asyncio.sleep(POLL_INTERVAL_S if self._frozen else 0)
 
-    def _advance(self, key: PartitionId, archiver: Archiver) -> str:
+    def _roll_delays_s(self, interval_s: float) -> dict[PartitionId, float]:
+        """Return how long each log that must roll waits for its turn.
+
+        Every point uses the same order. Otherwise a log could reach its upload deadline between two points, and would
+        seal an additional segment.
+        """
+        keys = sorted(
+            key
+            for key, archiver in self._frozen.items()
+            if archiver.partition.log.active.base_offset < self._cuts[key].end_offset
+        )
+        rolls_per_s = max(ROLLS_PER_S, len(keys) / (interval_s * ROLLING_SHARE))
+        rolls_per_poll = math.ceil(rolls_per_s * POLL_INTERVAL_S)
+        return {key: number // rolls_per_poll * POLL_INTERVAL_S for number, key in enumerate(keys)}
+
+    def _advance(self, key: PartitionId, archiver: Archiver, *, may_roll: bool) -> str:
         """Mark a partition as covered or uncovered if that is decided, and otherwise push its upload forward.
 
         Returns what blocks the upload. An empty string means that the partition is decided, or that its upload can
@@ -120,7 +142,7 @@ class PartitionCuts:
         elif manifest is not None and manifest.end_offset >= cut.end_offset:
             self.covered[key] = cut._replace(manifest=manifest.name)
         else:
-            return self._hasten_upload(archiver, cut)
+            return self._hasten_upload(archiver, cut) if may_roll else ""
         self._unfreeze(key)
         return ""
 
@@ -130,11 +152,10 @@ class PartitionCuts:
         Returns what blocks the upload of that segment, or an empty string.
         """
         partition, log = archiver.partition, archiver.partition.log
+        needs_roll = archiver.copies and log.active.base_offset < cut.end_offset
         try:
-            if archiver.copies and log.active.base_offset < cut.end_offset:
-                has_rolled = log.roll(self._clock.now_ms())
-                if has_rolled:
-                    log.sync_soon()
+            if needs_roll and not self._tiering.has_blocked_backlog(archiver):
+                log.seal(self._clock.now_ms())
         except KafkaError as error:
             return f"the active segment cannot be rolled ({error.code.name})"
         archiver.poll_log()

@@ -64,6 +64,8 @@ class Request(NamedTuple):
     """The newest point in the bucket, or (0, 0) if there is none. The recipient may delete what only older points
     needed.
     """
+    is_paced: bool = False
+    """Whether the recipient spreads its rolls over time. False if a flush waits, and from writers before format 9."""
 
     def encode(self) -> bytes:
         """Return the request's body."""
@@ -77,6 +79,7 @@ class Request(NamedTuple):
                 "assigned": {str(topic_id): rows for topic_id, rows in topics.items()},
                 "intervalMs": self.interval_ms,
                 "stored": list(self.stored),
+                "paced": self.is_paced,
             }
         )
 
@@ -91,7 +94,8 @@ class Request(NamedTuple):
                 assigned |= {(topic_id, int(index)): int(leader_epoch) for index, leader_epoch in rows}
             name = PointName(*map(int, fields["name"]))
             stored = PointName(*map(int, fields["stored"]))
-            return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]), stored)
+            is_paced = bool(fields.get("paced"))
+            return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]), stored, is_paced)
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point request: {error!r}") from error
 

@@ -74,6 +74,7 @@ class _Attempt:
         self.previous = request.stored
         """The highest stored point."""
         self.interval_s = request.interval_ms / 1000
+        self.is_paced = request.is_paced
         self.step = Step.PREPARE
         """The last step that began."""
         self.partitions = partitions
@@ -264,7 +265,7 @@ class Participant:
             name = OffsetsName(attempt.slots[key].epoch, attempt.name.sequence)
             encoded = await capture.encode(name, self._clock.now_ms())
             snapshots[key] = encoded.parts
-        await attempt.partitions.upload(attempt.interval_s)
+        await attempt.partitions.upload(attempt.interval_s, is_paced=attempt.is_paced)
         key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
         part = encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots)
         try:

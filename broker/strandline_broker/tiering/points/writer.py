@@ -315,7 +315,8 @@ class PointWriter:
             # broker is the writer in that same view, the verification also proves that it was not deposed.
             if epoch != self._epoch():
                 raise AttemptError("another broker takes the points now")
-            await attempt.run(interval_ms)
+            is_flush_waiting = self._stored_sequence < self._flush_sequence
+            await attempt.run(interval_ms, is_paced=not is_flush_waiting)
         expires_at_ms = taken_at_ms + lifetime_ms(interval_ms)
         await self._put(
             Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)

@@ -1,0 +1,77 @@
+"""A restore point spreads the rolls of its logs over time."""
+
+import asyncio
+
+import pytest
+from tests.harness.in_process import now, run, until
+from tests.harness.points.cluster import source
+from tests.harness.txn.cluster import leader_of
+
+from strandline_broker.tiering.points import cuts
+from strandline_broker.tiering.points.messages import Step
+
+
+async def write_to_all(cluster, partitions):
+    """Create a topic with a record in each partition, and return the logs of the broker that leads the last one."""
+    await cluster.create("t", partitions=partitions, replicas=1)
+    await asyncio.gather(*(cluster.write("t", b"value", index=index) for index in range(partitions)))
+    leader = await leader_of(cluster.three, "t", partitions - 1)
+    return [log for (topic, _), log in sorted(leader.logs.logs.items()) if topic == "t"]
+
+
+def roll_times_ms(logs):
+    assert all(len(log.segments) == 2 for log in logs)
+    return [log.active.created_ms for log in logs]
+
+
+def test_a_point_rolls_25_logs_a_second_in_a_fixed_order_and_covers_all(tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            logs = await write_to_all(cluster, 200)
+            assert not (await cluster.take_point()).uncovered
+            times_ms = roll_times_ms(logs)
+            assert times_ms == sorted(times_ms)
+            assert (
+                min(later - earlier for earlier, later in zip(times_ms, times_ms[25:], strict=False)) >= 999
+            )
+
+    run(test())
+
+
+@pytest.mark.parametrize(("is_flush", "shortest_ms", "longest_ms"), [(False, 1000, 2000), (True, 0, 100)])
+def test_a_short_interval_raises_the_pace_and_a_flush_has_none(
+    tmp_path, monkeypatch, is_flush, shortest_ms, longest_ms
+):
+    monkeypatch.setattr(cuts, "ROLLS_PER_S", 1)
+
+    async def test():
+        async with source(tmp_path, interval_s=8) as cluster:
+            logs = await write_to_all(cluster, 45)
+            if is_flush:
+                await until(lambda: cluster.writer.points.writer.flush_problem("flush") is None)
+            else:
+                await cluster.take_point()
+            times_ms = roll_times_ms(logs)
+            assert shortest_ms <= max(times_ms) - min(times_ms) <= longest_ms
+
+    run(test())
+
+
+def test_a_transaction_that_a_late_roll_includes_gets_the_whole_wait(tmp_path, monkeypatch):
+    monkeypatch.setattr(cuts, "ROLLS_PER_S", 1)
+    monkeypatch.setattr(cuts, "MAX_BLOCKED_S", 1.0)
+
+    async def test():
+        async with source(tmp_path) as cluster:
+            producer = await cluster.producer()
+            logs = await write_to_all(cluster, 30)
+            cluster.once_before(Step.COLLECT, lambda: producer.send("t", b"after the cut", index=29))
+            began = now()
+            taking = asyncio.ensure_future(cluster.take_point())
+            await until(lambda: len(logs[-1].segments) == 2)
+            await asyncio.sleep(0.5)
+            await producer.end()
+            assert not (await taking).uncovered
+            assert now() - began < 10, "the first attempt has failed"
+
+    run(test())
