@@ -51,6 +51,8 @@ class Kind(StrEnum):
     """A call to the volume has missed its deadline."""
     JOURNAL_UNAVAILABLE = "JournalUnavailable"
     """The volume is slow, and the journal keeps filling up or cannot be created."""
+    INODES_LOW = "InodesLow"
+    """The volume can hold few more files."""
     NO_ROOM_FOR_REPLICA = "NoRoomForReplica"
     """A new replica waits, because its records do not fit on this broker's volume."""
     INTER_BROKER_TOKEN_REJECTED = "InterBrokerTokenRejected"  # noqa: S105 - the name of a reason

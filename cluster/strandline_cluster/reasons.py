@@ -460,6 +460,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    INODES_LOW = (
+        "InodesLow",
+        "Enlarge the volume, which adds inodes, or keep fewer segments with a shorter retention or a higher segment.ms.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     NO_ROOM_FOR_REPLICA = (
         "NoRoomForReplica",
         "Enlarge the volume, shorten a retention, or revert the change; the copy starts by itself when there is room.",

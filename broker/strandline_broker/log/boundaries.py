@@ -68,6 +68,7 @@ class LogTier:
         "guard",
         "held_from",
         "log_start",
+        "offload_below",
         "sweep_at_ms",
         "swept_through",
         "tiered_through",
@@ -92,6 +93,8 @@ class LogTier:
         Before local segments are deleted, the leader checks their objects in the bucket once more. Retention sets this
         field to ask for that check, and `guard` then reports how far the check has come.
         """
+        self.offload_below = 0
+        """Local retention deletes the segments below this offset whatever their age (`log.small_segments`)."""
         # A *sweep* is one run of `retention.delete_released`, which deletes uploaded segments that have expired locally.
         # The next sweep is due when `deletable_end` passes `swept_through`, or at `sweep_at_ms`, when a segment expires.
         self.swept_through = 0
@@ -101,12 +104,17 @@ class LogTier:
         """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""
         self.tiered_through = max(self.tiered_through, offset)
 
+    def request_offload(self, offset: int) -> None:
+        """Have local retention delete the segments below `offset`, as far as they are in the bucket."""
+        self.offload_below = min(offset, self.tiered_through)
+        self.sweep_at_ms = 0
+
     def withdraw_release(self) -> None:
         """Withdraw the permission to delete local segments, because the topic has become compacted (design section 7.5).
 
         This is the only case in which `tiered_through` decreases.
         """
-        self.tiered_through = self.swept_through = self.wanted_check = 0
+        self.tiered_through = self.swept_through = self.wanted_check = self.offload_below = 0
         self.sweep_at_ms = LONG_MAX
 
     @property

@@ -52,9 +52,9 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -73,6 +73,7 @@ from strandline_broker.log.cleaner_worker import (
     group_sources,
 )
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.fragmentation import allowance, small_below_bytes, windows_of
 from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.scan import CorruptBatch
@@ -383,7 +384,10 @@ class LogCleaner:
         config = log.config
         return Job(
             directory=log.directory,
-            sources=tuple(sources_of(log, chosen.upper_offset)),
+            sources=tuple(
+                replace(source, window=chosen.windows.get(source.base_offset, 0))
+                for source in sources_of(log, chosen.upper_offset)
+            ),
             first_dirty_offset=chosen.first_dirty_offset,
             now_ms=self._clock.now_ms(),
             segment_bytes=config.segment_bytes,
@@ -501,6 +505,10 @@ class Candidate:
     """Bytes of the segments from the first dirty offset up to the upper offset."""
     overdue: bool
     """Whether `max.compaction.lag.ms` has passed for some dirty segment."""
+    is_fragmented: bool = False
+    """Whether the small segments among the cleanable dirty ones exceed the log's allowance. A cleaning joins them."""
+    windows: Mapping[int, int] = field(default_factory=dict)
+    """`SourceSegment.window` by base offset. Empty unless a cleaning is due and the log's records expire."""
 
     @property
     def dirty_ratio(self) -> float:
@@ -511,7 +519,7 @@ class Candidate:
     @property
     def is_due(self) -> bool:
         """Whether the log should be cleaned now."""
-        if self.overdue and self.dirty_bytes > 0:
+        if (self.overdue or self.is_fragmented) and self.dirty_bytes > 0:
             return True
         return self.dirty_ratio > self.log.config.min_cleanable_dirty_ratio
 
@@ -538,14 +546,31 @@ def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: 
                 limit = min(limit, segment.base_offset)
                 break
     upper_offset = log.segments[log.segment_of(limit)].base_offset
-    return Candidate(
+    cleanable_sizes = [segment.size for segment in dirty if segment.base_offset < upper_offset]
+    small_bytes = small_below_bytes(config)
+    entry = Candidate(
         log,
         first_dirty_offset=first_dirty,
         upper_offset=upper_offset,
         clean_bytes=sum(segment.size for segment in log.segments[:first_index]),
-        dirty_bytes=sum(segment.size for segment in dirty if segment.base_offset < upper_offset),
+        dirty_bytes=sum(cleanable_sizes),
         overdue=_overdue(dirty, config, now_ms),
+        is_fragmented=sum(size < small_bytes for size in cleanable_sizes) > allowance(log.size_bytes),
     )
+    if entry.is_due and config.delete and config.retention_ms >= 0:
+        return replace(entry, windows=_segment_windows(log))
+    return entry
+
+
+def _segment_windows(log: Log) -> dict[int, int]:
+    """Return the window of each sealed segment's newest record, by base offset. Raises DiskError, CorruptBatch."""
+    # Compacted topics often have a short `segment.ms`, which must not keep the cleaner from joining their segments.
+    windows = windows_of(replace(log.config, segment_ms=LONG_MAX), log.directory)
+    numbers = {}
+    for segment in log.segments[:-1]:
+        time_ms = segment.max_timestamp if segment.max_timestamp >= 0 else _first_record_ms(segment)
+        numbers[segment.base_offset] = windows.number_of(time_ms)
+    return numbers
 
 
 def first_dirty_offset(log: Log, cleaned_offset: int | None) -> int:

@@ -94,6 +94,8 @@ class SourceSegment:
     """Where reading begins. It is above 0 to skip damaged batches that lie below the log start."""
     aborted_count: int = 0
     """The number of entries that the file of the segment's transaction index must have."""
+    window: int = 0
+    """The window of the segment's newest record (`log.fragmentation`), or 0 if the log's records never expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +123,8 @@ _TIME_INDEX_ENTRY_BYTES = 12
 def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: LogConfig) -> list[Group]:
     """Group the segments below `end_offset` so that each group fits into one segment and its indexes.
 
-    Index sizes are estimated from the segment sizes, so no index has to be opened.
+    Index sizes are estimated from the segment sizes, so no index has to be opened. A group also ends before a later window,
+    because new records would otherwise keep postponing the retention of the old ones.
     """
     max_size = min(config.segment_bytes, MAX_POSITION)
     groups: list[list[SourceSegment]] = []
@@ -134,6 +137,7 @@ def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: Log
         if (
             group is None
             or len(group) >= MAX_GROUP_SEGMENTS
+            or source.window > group[0].window
             or size + source.size > max_size
             or _index_bytes(size + source.size, config) > config.segment_index_bytes
             or source.next_offset - 1 - group[0].base_offset > MAX_RELATIVE_OFFSET

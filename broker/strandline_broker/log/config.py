@@ -164,6 +164,11 @@ class LogConfig:
             local_bytes = self.retention_bytes
         return local_ms, local_bytes
 
+    @property
+    def has_local_retention(self) -> bool:
+        """Whether `local.retention.ms` or `local.retention.bytes` is set."""
+        return self.local_retention_ms != -2 or self.local_retention_bytes != -2
+
     @classmethod
     def from_topic_config(cls, values: Mapping[str, str]) -> LogConfig:
         """Build the settings from a topic's effective configuration, ignoring keys that do not concern the log.

@@ -24,7 +24,8 @@ sealing at the latest. As in Kafka, they do delay total retention and the retent
 gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been
 released for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_delete_released`
 detects both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments
-regardless of the retention settings. `log.sealing` chooses the active segments that should be uploaded early.
+regardless of the retention settings, as `free_inodes` does for a volume with too many files. `log.sealing` chooses the
+active segments that should be uploaded early, and `log.small_segments` the small ones that should be offloaded early.
 
 **Pace.** Segments leave the log only when a thread has synced the new log start. These syncs compete with those of
 producers, so `LocalRetention` handles one log at a time and then pauses for `PAUSE_FACTOR` times as long as the log took.
@@ -37,6 +38,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import math
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -44,6 +46,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.fragmentation import small_below_bytes
 from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.sealing import seal_if_released
@@ -127,7 +130,8 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
             break
         below_start = not is_last and end_offset <= log.start_offset
         over_size_limit = excess_bytes >= segment.size
-        is_obsolete = below_start or over_size_limit
+        is_surplus = tier is not None and end_offset <= tier.offload_below
+        is_obsolete = below_start or over_size_limit or is_surplus
         if not is_obsolete and by_time:
             is_obsolete = _has_expired(log, index, now_ms - retention_ms)
         if not is_obsolete:
@@ -250,6 +254,7 @@ def _remove_below_start(log: Log) -> None:
         return
     removed = log.segments[:count]
     log.set_segments(log.segments[count:])
+    log.snapshots.remove_below(log.segments[0].base_offset)
     for segment in removed:
         log.changes.add(
             partial(_delete, log, segment.retire()), failed=partial(_warn_kept, segment.path), background=True
@@ -291,6 +296,11 @@ RETRY_MS: Final = 10_000
 """Delay before retrying a log whose new start offset could not be written."""
 _CHECK_INTERVAL_PER_LOG_S: Final = 0.0005
 """Check interval per log. With thousands of logs it exceeds the minimum interval."""
+_FILES_PER_SEGMENT: Final = 3
+_MAX_SEGMENTS_PER_DELETION: Final = 64
+"""How many segments `free_inodes` takes from one log. The log's next roll waits for the renames of their files."""
+_SMALL_SEGMENTS_PER_TIME: Final = 32
+"""`plan_room` reads the time of one in this many small segments, because each read may wait for the disk."""
 
 
 class LocalRetention:
@@ -354,6 +364,36 @@ class LocalRetention:
             await self._pause(started_s)
         self.freed_bytes += freed
         return freed
+
+    async def free_inodes(self, wanted: int, *, is_exhausted: bool) -> int:
+        """Delete released segments of the logs that have the most, and return about how many inodes that frees.
+
+        `is_exhausted` means that the volume may have no inode for the file with a new log start.
+        """
+        freed = 0
+        for log in sorted(filter(self._released_count, self._logs), key=self._released_count, reverse=True):
+            missing_segments = math.ceil((wanted - freed) / _FILES_PER_SEGMENT)
+            count = min(self._released_count(log), missing_segments, _MAX_SEGMENTS_PER_DELETION)
+            if count <= 0 or _without_splitting_removals(log, count) == 0:
+                continue
+            started_s, oldest = self._clock.monotonic(), log.segments[0]
+            try:
+                if is_exhausted:
+                    for segment in log.segments[:count]:
+                        segment.remove_time_index()
+                freed_bytes = await _wait_for_deletion(log, oldest, _remove_first(log, count))
+                self.freed_bytes += freed_bytes
+                freed += count * _FILES_PER_SEGMENT
+            except KafkaError as error:
+                logger.error("cannot free inodes in %s: %s", log.directory, error)
+            await self._pause(started_s)
+        return freed
+
+    def _released_count(self, log: Log) -> int:
+        """Return how many of a log's oldest segments may be offloaded now."""
+        if log.tier is None or _is_busy(log):
+            return 0
+        return log.segment_of(min(log.tier.deletable_end, self._high_watermark_of(log)))
 
     async def _apply_to(self, log: Log) -> int:
         """Apply local retention to one log, wait for the deletion, and return the bytes freed."""
@@ -457,8 +497,12 @@ def plan_room(
         index = chosen.get(log, 0)
         wanted_bytes -= log.segments[index].size
         chosen[log] = index + 1
-        if _is_released(log, index + 1, oldest.released_end):
-            heapq.heappush(heap, oldest._replace(time_ms=_local_copy_time_ms(log.segments[index + 1])))
+        if not _is_released(log, index + 1, oldest.released_end):
+            continue
+        following = log.segments[index + 1]
+        if following.size >= small_below_bytes(log.config) or index % _SMALL_SEGMENTS_PER_TIME == 0:
+            oldest = oldest._replace(time_ms=_local_copy_time_ms(following))
+        heapq.heappush(heap, oldest)
     return chosen
 
 

@@ -986,6 +986,13 @@ class Segment:
         for path in self.paths():
             self._changes.add(partial(self.disk.remove, path))
 
+    def remove_time_index(self) -> None:
+        """Remove the time index of a sealed segment before its deletion. If the segment stays, a scrub rebuilds it."""
+        path = self._time_index.path
+        self._files.forget(path)
+        warn = partial(logger.warning, "cannot remove %s: %s", path)
+        self._changes.add(partial(self.disk.remove, path), failed=warn, background=True)
+
     def retire(self) -> Callable[[], list[str]]:
         """Release the files, and return a job that renames them to `.deleted` and returns the paths to remove.
 

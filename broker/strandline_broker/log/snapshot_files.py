@@ -6,7 +6,7 @@ that recovery replays only the later batches. `producers.py` describes the forma
 
 The log decides when to take a snapshot. `SnapshotFiles` updates its list of offsets at once, and queues the disk calls
 as *steps* of the log's `FileChanges`, which a thread runs in order. After each successful write, the oldest snapshots
-beyond `SNAPSHOTS_KEPT` are removed.
+beyond `SNAPSHOTS_KEPT` are removed. Retention removes those of deleted segments.
 """
 
 from __future__ import annotations
@@ -74,8 +74,7 @@ class SnapshotFiles:
         def remove_oldest() -> None:
             # Later snapshots are not counted, because their writes are still queued and may fail.
             while not self._is_log_offline() and self._count_through(offset) > SNAPSHOTS_KEPT:
-                oldest_path = snapshot_path(self._directory, self.offsets.pop(0))
-                self._changes.add(partial(self._disk.remove, oldest_path), failed=warn, background=True)
+                self._remove_oldest()
 
         def discard(error: OSError) -> None:
             # A partial file would displace a good snapshot, and the scrub would report it as damage.
@@ -92,6 +91,21 @@ class SnapshotFiles:
     def _count_through(self, offset: int) -> int:
         """Return the number of snapshots at or below `offset`."""
         return sum(listed <= offset for listed in self.offsets)
+
+    def keep_newest(self, count: int) -> None:
+        """Remove all but the newest `count` snapshots. A failure is only logged."""
+        while len(self.offsets) > count:
+            self._remove_oldest()
+
+    def remove_below(self, offset: int) -> None:
+        """Remove the snapshots below `offset`, except the log's newest one. A failure is only logged."""
+        while len(self.offsets) > 1 and self.offsets[0] < offset:
+            self._remove_oldest()
+
+    def _remove_oldest(self) -> None:
+        path = snapshot_path(self._directory, self.offsets.pop(0))
+        warn = partial(logger.warning, "cannot remove %s: %s", path)
+        self._changes.add(partial(self._disk.remove, path), failed=warn, background=True)
 
     def remove(self, offset: int) -> None:
         """Remove the snapshot at `offset`. Raises DiskError."""

@@ -14,6 +14,7 @@ the number of partitions.
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -29,6 +30,8 @@ logger = logging.getLogger(__name__)
 
 SPARE_FILES: Final = 32
 """The size of the pool, and so the number of logs that can roll before a refill is needed."""
+_RESERVED_INODES: Final = 8
+"""Spares leave this many inodes free. A roll can wait, but a deletion and the saved cluster state need new files."""
 
 
 class Spares:
@@ -71,12 +74,18 @@ class Spares:
             self._created += 1
             path = self._path(f"{SPARE_PREFIX}{self._created}{TEMPORARY_SUFFIX}")
             try:
-                self._disk.open(path, create=True).close()
+                self._create(path)
             except OSError as error:
                 logger.warning("cannot create a file for the next segment, so rolls may be late: %s", error)
                 return False
             self._ready.append(path)
         return True
+
+    def _create(self, path: str) -> None:
+        inodes = self._disk.inodes()
+        if inodes is not None and inodes.free <= _RESERVED_INODES:
+            raise OSError(errno.ENOSPC, "the last free inodes are reserved for deletions")
+        self._disk.open(path, create=True).close()
 
     def remove_all(self) -> None:
         """Delete all spares, including those of an earlier process, which may hold records. Raises DiskError."""

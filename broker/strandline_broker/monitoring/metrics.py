@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from strandline_broker.monitoring.group_lag import Lags
     from strandline_broker.net.metrics import NetMetrics
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.disk import Inodes
     from strandline_broker.server.broker import Broker
     from strandline_broker.server.disk_space import DiskSpace
     from strandline_broker.tiering.archiver import Archiver
@@ -176,6 +177,22 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
         "Times that a background task failed unexpectedly and was restarted. The log has the cause.",
         lambda broker: broker.tasks.failures,
         "work",
+    ),
+)
+
+# Exported if the volume limits the number of files.
+_INODES: Final[tuple[_Row[Inodes], ...]] = (
+    _Row(
+        "strandline_disk_inodes",
+        _GAUGE,
+        "Inodes of the broker's volume. Absent if its file system has no limit.",
+        lambda inodes: inodes.total,
+    ),
+    _Row(
+        "strandline_disk_free_inodes",
+        _GAUGE,
+        "Free inodes on the broker's volume.",
+        lambda inodes: inodes.free,
     ),
 )
 
@@ -1254,6 +1271,8 @@ def begin_snapshot(broker: Broker) -> Snapshot:
     is_disk_measured = disk.pressure.total_bytes >= 0
     if is_disk_measured:
         readings += _read(_DISK, disk)
+    if broker.inode_watch.inodes is not None:
+        readings += _read(_INODES, broker.inode_watch.inodes)
     readings += _read(_SERVICE, broker)
     # A component that has not started reports zeros.
     readings += _read(_SHARE, share.counters if share is not None else DeliveryCounters())

@@ -102,12 +102,16 @@ class DiskPressure:
         return 1 - self.free_bytes / self.total_bytes if self.total_bytes > 0 else 0.0
 
     @property
+    def first_threshold(self) -> float:
+        """The share of the disk from which producers are restricted. It is above 1 if both thresholds are disabled."""
+        return min(self._throttle_ratio, self._reject_ratio)
+
+    @property
     def room_bytes(self) -> int | None:
         """Bytes that can be written before the first threshold is reached; None before the first measurement."""
         if self.total_bytes < 0:
             return None
-        first_threshold = min(self._throttle_ratio, self._reject_ratio)
-        return max(0, round(self.free_bytes - self._bytes_above(first_threshold)))
+        return max(0, round(self.free_bytes - self._bytes_above(self.first_threshold)))
 
     def _bytes_above(self, threshold_ratio: float) -> float:
         """Return how much of the disk is still free when its usage is at a threshold. That is 0 if it is disabled."""
@@ -119,17 +123,21 @@ class DiskPressure:
         return self.wanted_bytes_after(0)
 
     def wanted_bytes_after(self, growth_bytes: float) -> int:
-        """Return what `wanted_bytes` will be once `growth_bytes` more are used.
+        """Return what `wanted_bytes` will be once `growth_bytes` more are used."""
+        used_ratio = self.used_ratio + growth_bytes / max(self.total_bytes, 1)
+        return round(self.wanted_ratio(used_ratio) * self.total_bytes)
+
+    def wanted_ratio(self, used_ratio: float) -> float:
+        """Return the share of the disk's bytes or inodes to free at this usage.
 
         Deletion must begin before producers are affected, and should free enough that it does not begin again at once.
-        With a first threshold of 85 %, the result is 0 below a usage of 83 %. From there on, it is the number of bytes
+        With a first threshold of 85 %, the result is 0 below a usage of 83 %. From there on, it is the share
         that brings the usage down to 81 %. Each of these steps is `HYSTERESIS`.
         """
-        threshold = min(self._throttle_ratio, self._reject_ratio) - HYSTERESIS
-        used_ratio = self.used_ratio + growth_bytes / max(self.total_bytes, 1)
+        threshold = self.first_threshold - HYSTERESIS
         if used_ratio < threshold:
-            return 0
-        return round((used_ratio - threshold + HYSTERESIS) * self.total_bytes)
+            return 0.0
+        return used_ratio - threshold + HYSTERESIS
 
     @property
     def rate(self) -> float | None:

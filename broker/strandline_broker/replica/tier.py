@@ -319,6 +319,11 @@ class PartitionTier:
         unchecked_from = max(bounds.guard.checked_through, bounds.log_start)
         return wanted if wanted > unchecked_from else 0
 
+    def request_check(self, offset: int) -> None:
+        """On the leader, check the objects up to the uploaded record at `offset`, which a follower wants to offload."""
+        if offset < self.tiered_through:
+            self._bounds.wanted_check = max(self._bounds.wanted_check, offset + 1)
+
     def require_checks(self) -> None:
         """On a new leader, make local retention wait for its own checks of all records that it still has.
 

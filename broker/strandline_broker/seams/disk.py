@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Sequence
-from typing import Protocol, final
+from typing import NamedTuple, Protocol, final
 
 from mypy_extensions import mypyc_attr
 
@@ -33,6 +33,14 @@ OUT_OF_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 @mypyc_attr(native_class=False)
 class DiskError(OSError):
     """A disk operation failed. `errno` gives the cause, such as ENOSPC for a full disk."""
+
+
+class Inodes(NamedTuple):
+    """The inodes of a file system. Each file and each directory needs one."""
+
+    free: int
+    used: int
+    total: int
 
 
 def is_out_of_space(error: BaseException) -> bool:
@@ -195,6 +203,10 @@ class Disk(Protocol):
 
     def total_bytes(self) -> int:
         """Return the size of the file system."""
+        ...
+
+    def inodes(self) -> Inodes | None:
+        """Return the inodes of the file system, or None if it does not limit the number of files."""
         ...
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from strandline_broker.seams import system
-from strandline_broker.seams.disk import Buffer, DiskError, File
+from strandline_broker.seams.disk import Buffer, DiskError, File, Inodes
 from strandline_broker.seams.shrinking import shrink
 from strandline_tiered.stores.file_sync import sync_file
 
@@ -414,3 +414,12 @@ class LocalDisk:
         """Return the size of the file system."""
         status = os.statvfs(self._root)
         return status.f_blocks * status.f_frsize
+
+    def inodes(self) -> Inodes | None:
+        """See `disk.Disk.inodes`."""
+        status = os.statvfs(self._root)
+        free, total = status.f_ffree, status.f_files
+        # A file system without a limit reports a total of 0, or an impossible number of free inodes.
+        if total <= 0 or not 0 <= free <= total:
+            return None
+        return Inodes(free, total - free, total)

@@ -43,6 +43,7 @@ from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import producer_ids
+from strandline_broker.log import small_segments
 from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
@@ -64,6 +65,7 @@ from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.full_disk import free_full_disk
+from strandline_broker.server.inodes import InodeWatch
 from strandline_broker.server.journal_keeper import JournalKeeper
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.loop_delay import LoopDelay
@@ -512,6 +514,9 @@ class Broker:
             self.disk_threads.run,
             self.replication.request_seal,
         )
+        self.inode_watch = InodeWatch(
+            self._disk, self.logs, self.disk_watch, self.clock, self.disk_threads.run
+        )
 
     def _create_handlers(self) -> None:
         """Create the coordinators, the request handlers and the retry of failed logs, and subscribe to role changes."""
@@ -655,10 +660,13 @@ class Broker:
         config = self.config
         self.tasks.keep(self._retire)
         self._start_disk_checks()
+        self.tasks.keep(self.inode_watch.run)
         self.tasks.keep(self.replication.keeper.run)
         self.tasks.keep(self.replication.successor_watch.run)
         if self._bucket_services is not None:
             self._bucket_services.start(self._registration, self._volume, self.disk_threads)
+            limit = small_segments.SmallSegmentLimit(self.logs, self.replication.request_check)
+            self.tasks.every(small_segments.CHECK_INTERVAL_S, limit.check)
         upkeep = Upkeep(
             config,
             logs=self.logs,

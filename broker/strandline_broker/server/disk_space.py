@@ -55,6 +55,28 @@ _LEVEL_MESSAGES: Final = {
 }
 
 
+class Growth:
+    """Estimates how fast the usage of bytes or inodes grows. The estimate rises to a peak at once, and decays slowly."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._measured_at = clock.monotonic()
+        self._per_s = 0.0
+
+    def note(self, change: int) -> None:
+        """Record by how much the usage has changed since the previous call."""
+        now = self._clock.monotonic()
+        elapsed_s = max(now - self._measured_at, CHECK_INTERVAL_S)
+        self._measured_at = now
+        decayed_peak = self._per_s * 0.5 ** (elapsed_s / GROWTH_HALF_LIFE_S)
+        self._per_s = max(change / elapsed_s, decayed_peak)
+
+    @property
+    def expected(self) -> float:
+        """The growth to expect within `LOOKAHEAD_S`."""
+        return self._per_s * LOOKAHEAD_S
+
+
 class DiskSpace:
     """Measures the disk and frees space.
 
@@ -75,9 +97,7 @@ class DiskSpace:
         self._logs = logs
         self._request_seal = request_seal
         self._has_threshold = config.tiering_disk_throttle_percent < NEVER
-        self._measured_at = clock.monotonic()
-        self._growth_bytes_per_s = 0.0
-        """The recent peak of the rate at which the disk fills."""
+        self._growth = Growth(clock)
         self.filled_by = ""
         """See `StorageReport.filled_by`."""
         self._run_blocking = run_blocking
@@ -119,7 +139,7 @@ class DiskSpace:
         free_bytes, total_bytes = cast("tuple[int, int]", measured)
         is_resized = total_bytes != pressure.total_bytes
         # After a resize of the volume, the change in free space says nothing about the rate of writes.
-        self._note_growth(0 if is_resized else max(pressure.free_bytes - free_bytes, 0))
+        self._growth.note(0 if is_resized else pressure.free_bytes - free_bytes)
         has_level_changed = pressure.measured(free_bytes, total_bytes)
         if has_level_changed:
             logger.log(
@@ -140,14 +160,6 @@ class DiskSpace:
         for log, offset in seal_offsets.items():
             self._request_seal(log, offset)
         self._has_measured.set()
-
-    def _note_growth(self, grown_bytes: int) -> None:
-        """Update the estimate of how fast the disk fills. It rises to a new peak at once, and decays slowly."""
-        now = self._clock.monotonic()
-        elapsed_s = max(now - self._measured_at, CHECK_INTERVAL_S)
-        self._measured_at = now
-        decayed_peak = self._growth_bytes_per_s * 0.5 ** (elapsed_s / GROWTH_HALF_LIFE_S)
-        self._growth_bytes_per_s = max(grown_bytes / elapsed_s, decayed_peak)
 
     async def _measure_logs(self) -> list[LocalBytes]:
         """Measure the tiered logs. Those that are too small for a seal matter only as the cause of disk pressure."""
@@ -170,8 +182,7 @@ class DiskSpace:
         now = self._clock.monotonic()
         if now >= self._freeing_until:
             self._freeing_bytes = 0
-        expected_growth_bytes = self._growth_bytes_per_s * LOOKAHEAD_S
-        wanted_bytes = self.pressure.wanted_bytes_after(expected_growth_bytes) - self._freeing_bytes
+        wanted_bytes = self.pressure.wanted_bytes_after(self._growth.expected) - self._freeing_bytes
         if wanted_bytes <= 0:
             return
         freed_bytes = await self.retention.make_room(wanted_bytes)

@@ -46,6 +46,8 @@ FIRST_PASS_S: Final = 300.0
 """The delay of the first pass after a start, unless the interval is shorter. The broker catches up first."""
 _PAUSE_PER_LOG_S: Final = 0.02
 """The pause after each partition. It limits the pace among many small logs, where `BYTES_PER_S` has little effect."""
+_MIN_READ_BYTES: Final = 128 << 10
+"""A smaller read counts as this many bytes, so that thousands of small segments do not use up the volume's IOPS."""
 _UNREADABLE: Final = "unreadable"
 """The key of the problem that the scrub reports for an unreadable file, so that it clears no other report of damage."""
 _CHECKPOINTS: Final = (RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS)
@@ -162,4 +164,4 @@ class VolumeScrub:
 
 async def _pace(byte_count: int) -> None:
     """Sleep after reading `byte_count` bytes, for long enough to keep the pass below `BYTES_PER_S`."""
-    await asyncio.sleep(byte_count / BYTES_PER_S)
+    await asyncio.sleep(max(byte_count, _MIN_READ_BYTES) / BYTES_PER_S)

@@ -44,6 +44,7 @@ from strandline_broker.rollback.empty_volume import wait_for_cluster_id
 from strandline_broker.rollback.reads import read_lease
 from strandline_broker.rollback.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
+from strandline_broker.server.inodes import free_inodes_for_start
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import MALFORMED
 from strandline_cluster.store import Unavailable
@@ -137,6 +138,7 @@ class Volume:
         )
         identity, _ = cast("tuple[Identity, bool]", await blocking(open_identity))
         await _check_bucket(identity, config)
+        await blocking(partial(free_inodes_for_start, disk))
         if await _is_older_copy(identity, store, config.cluster_name):
             identity = cast("Identity", await blocking(partial(_disown_history, disk, identity, rng)))
         resumable = cast(

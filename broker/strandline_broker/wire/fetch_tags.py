@@ -38,7 +38,10 @@ LocalStart = tuple[bytes, int, int]
 A follower sends it while its leader reports lost objects (`DeletionGuard.holds`), to show which records it still has.
 """
 SealRequest = tuple[bytes, int, int]
-"""(topic id, partition, offset). A follower whose volume is filling needs the segment with that offset in the bucket."""
+"""(topic id, partition, offset). A follower wants to delete its copy of the segment with that offset.
+
+The leader seals and uploads the segment, or checks its object if the bucket already has it.
+"""
 
 _DEFAULT_PAIR: Final = (-1, -1)  # the default of each tagged field that has two numbers
 

@@ -167,6 +167,15 @@ groups:
           summary: "The disk of broker {{ $labels.instance }} does not respond"
           description: "Other brokers lead its partitions if they have replicas in sync. Check the volume and its node."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#diskstalled
+      - alert: StrandlineInodesLow
+        expr: sum by (namespace, instance) (strandline_problems{reason="InodesLow"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The volume of broker {{ $labels.instance }} is running out of inodes"
+          description: "Writes stop when no file can be created, even if bytes are free. Enlarge the volume."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#inodeslow
       - alert: StrandlineNoRoomForReplica
         expr: sum by (namespace, instance) (strandline_problems{reason="NoRoomForReplica"}) > 0
         for: 10m

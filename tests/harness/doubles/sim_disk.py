@@ -33,7 +33,7 @@ from enum import Enum
 
 from tests.simulation.loop import process_on_event_loop
 
-from strandline_broker.seams.disk import Buffer, DiskError
+from strandline_broker.seams.disk import Buffer, DiskError, Inodes
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
@@ -237,6 +237,12 @@ def _used_bytes(directory: Directory) -> int:
     return sum([len(node.data) if isinstance(node, Inode) else _used_bytes(node) for node in nodes])
 
 
+def _used_inodes(directory: Directory) -> int:
+    return 1 + sum(
+        1 if isinstance(node, Inode) else _used_inodes(node) for node in directory.entries.values()
+    )
+
+
 def _assign(table: dict[str, Directory | Inode], name: str, node: Directory | Inode | None) -> None:
     if node is None:
         table.pop(name, None)
@@ -428,12 +434,14 @@ class SimDisk:
         "_root",
         "capacity",
         "cold_on_loop",
+        "max_inodes",
         "on_operation",
         "operations",
     )
 
-    def __init__(self, *, capacity: int = DEFAULT_CAPACITY_BYTES) -> None:
+    def __init__(self, *, capacity: int = DEFAULT_CAPACITY_BYTES, max_inodes: int | None = None) -> None:
         self.capacity = capacity
+        self.max_inodes = max_inodes
         self.on_operation: Callable[[int, str, str], None] | None = None
         """Called before every mutation with (count, name, path); PowerLoss raised by it stops the machine."""
         self.operations = 0
@@ -449,14 +457,14 @@ class SimDisk:
     def crash(self, rng: random.Random, *, torn: bool = False) -> SimDisk:
         """Cut the power and return the disk as it is found afterwards. This instance raises PowerLoss from now on."""
         self._off = True
-        after = SimDisk(capacity=self.capacity)
+        after = SimDisk(capacity=self.capacity, max_inodes=self.max_inodes)
         after._root = self._journal.survivors(self._root, Survival(rng, torn=torn))
         return after
 
     def kill(self) -> SimDisk:
         """Kill only the process. Unsynced data stays in the page cache, so a later crash can still lose it."""
         self._off = True
-        after = SimDisk(capacity=self.capacity)
+        after = SimDisk(capacity=self.capacity, max_inodes=self.max_inodes)
         after._root, after._journal = self._root, self._journal
         return after
 
@@ -560,6 +568,7 @@ class SimDisk:
                 self._step("open", path)
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
             self._step("create", path)
+            self._require_inode(path)
             node = Inode()
             self._journal.change((parent, name, node))
         elif isinstance(node, Directory):
@@ -598,6 +607,7 @@ class SimDisk:
             node = directory.entries.get(name)
             if node is None:
                 self._step("makedirs", path)
+                self._require_inode(path)
                 node = Directory()
                 self._journal.change((directory, name, node))
             if not isinstance(node, Directory):
@@ -698,6 +708,18 @@ class SimDisk:
     def total_bytes(self) -> int:
         """Return the capacity."""
         return self.capacity
+
+    def inodes(self) -> Inodes | None:
+        """Count the files and directories, if `max_inodes` limits them."""
+        if self.max_inodes is None:
+            return None
+        used = min(_used_inodes(self._root), self.max_inodes)
+        return Inodes(self.max_inodes - used, used, self.max_inodes)
+
+    def _require_inode(self, path: str) -> None:
+        inodes = self.inodes()
+        if inodes is not None and not inodes.free:
+            raise _error(errno.ENOSPC, path)
 
     def _find(self, path: str) -> Directory | Inode | None:
         node: Directory | Inode | None = self._root

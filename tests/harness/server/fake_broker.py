@@ -15,6 +15,7 @@ from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
+from strandline_broker.seams.disk import Inodes
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
@@ -100,6 +101,7 @@ def fake_broker(*partitions: Any) -> Any:
         replication=replication(),
         tasks=SimpleNamespace(failures={"Tiering.run": 2}),
         storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),
+        inode_watch=SimpleNamespace(inodes=Inodes(free=600, used=400, total=1000)),
         disk_watch=SimpleNamespace(pressure=DiskPressure(85, 95), retention=SimpleNamespace(freed_bytes=55)),
         bucket_watch=None,
         problems=Problems(lambda: 0),

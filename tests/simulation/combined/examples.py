@@ -23,6 +23,7 @@ from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
 from tests.simulation.combined.impaired_store import ONE_BROKER, ImpairedStore
+from tests.simulation.combined.local_limit import LocalLimit
 from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import fixed_schedule
@@ -142,12 +143,14 @@ _IMPAIRED_STORE = fixed_schedule(
     step(8.0, "long-impairment", how="throttled", party="brokers", kills=False),
 )
 _TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_TOPIC,))
+_LOCAL_LIMIT = fixed_schedule(step(1.0, "limit-segments", allowance=0), topics=(QUIET_TOPIC,))
 _LETTERS = SHARE_MUTANTS["archived-without-letter"].schedule
 _DECLARED = dataclasses.replace(_LETTERS, steps=(step(0.1, "declare-group-configs"), *_LETTERS.steps))
 
 EXAMPLES = {
     "impaired store": Example((ImpairedStore,), _IMPAIRED_STORE),
     "typo": Example((RetentionGrace,), _TYPO),
+    "local limit": Example((LocalLimit,), _LOCAL_LIMIT),
     "logs": Example(
         (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Seals, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),

@@ -26,6 +26,7 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
 from tests.simulation.combined.impaired_store import ImpairedStore
+from tests.simulation.combined.local_limit import LocalLimit
 from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.moves import Moves
@@ -78,6 +79,7 @@ FEATURES: tuple[type[Feature], ...] = (
     UploadPauses,
     RetentionGrace,
     Seals,
+    LocalLimit,
     Groups,
     Losses,
     Unclean,

@@ -363,6 +363,7 @@ class ReplicaFetchHandler:
             partition = self._replicas.find_for_broker(topic_id, index)
             if partition is not None and partition.tier is not None and partition.is_leader:
                 partition.tier.request_seal(offset)
+                partition.tier.request_check(offset)
         feed = self._feeds.get(connection)
         if feed is None:
             feed = self._feeds[connection] = ReplicaFeed(

@@ -1,0 +1,107 @@
+"""Which segments a broker offloads when it has too many small ones, or too few inodes."""
+
+from __future__ import annotations
+
+import pytest
+from tests.harness.replica.tiered_support import NOW_MS, LoopClock, append, led
+from tests.harness.tiered.virtual_time import virtually
+
+from strandline_broker.log import small_segments
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.retention import LocalRetention
+from strandline_broker.wire.fetch_tags import NO_GUARD
+
+
+def add_segments(partition, count):
+    log = partition.log
+    for _ in range(count):
+        append(partition, log.end_offset // 3, 1)
+        log.roll(NOW_MS)
+    log.tier.raise_tiered_through(log.end_offset)
+
+
+def quiet(count, **config):
+    """Return a partition with this many small segments of three records, all of which are released."""
+    partition = led(0)
+    partition.start_tiering()
+    partition.log.config = LogConfig(retention_ms=-1, **config)
+    add_segments(partition, count)
+    return partition
+
+
+class Broker:
+    def __init__(self, *partitions):
+        self.logs = [partition.log for partition in partitions]
+        self.retention = LocalRetention(
+            self.logs, clock=LoopClock(), high_watermark_of=lambda log: log.end_offset
+        )
+        self._limit = small_segments.SmallSegmentLimit(self.logs, lambda log, offset: None)
+
+    async def check(self, times=5):
+        """Apply the limit, and return the number of sealed segments of each log."""
+        for _ in range(times):
+            await self._limit.check()
+            await self.retention.check_logs()
+        return [len(log.segments) - 1 for log in self.logs]
+
+
+@pytest.mark.parametrize(
+    ("limit", "expected"),
+    [
+        (220, [40, 80, 100]),
+        (219, [40, 48, 100]),
+        (164, [32, 32, 100]),
+        (132, [32, 32, 68]),
+        (0, [32, 32, 32]),
+    ],
+)
+def test_the_largest_surplus_goes_first_and_a_local_retention_last(monkeypatch, limit, expected):
+    monkeypatch.setattr(small_segments, "MAX_SMALL_SEGMENTS", limit)
+
+    async def test():
+        assert (
+            await Broker(quiet(40), quiet(80), quiet(100, local_retention_bytes=1 << 30)).check() == expected
+        )
+
+    virtually(test)
+
+
+def test_large_unreleased_unchecked_and_held_segments_stay(monkeypatch):
+    monkeypatch.setattr(small_segments, "MAX_SMALL_SEGMENTS", 0)
+
+    async def test():
+        broker = Broker(quiet(50, segment_bytes=1000), quiet(50), quiet(50), quiet(50))
+        _, unreleased, unchecked, held = broker.logs
+        unreleased.tier.tiered_through = 3
+        unchecked.boundaries.set_guard(NO_GUARD._replace(checked_through=6))
+        held.boundaries.set_guard(NO_GUARD._replace(holds=((9, 12),)))
+        assert await broker.check() == [50, 49, 48, 47]
+
+    virtually(test)
+
+
+def test_old_segments_leave_gradually_but_faster_than_new_ones_arrive(monkeypatch):
+    monkeypatch.setattr(small_segments, "MAX_SMALL_SEGMENTS", 0)
+
+    async def test():
+        partition = quiet(120)
+        broker = Broker(partition)
+        assert await broker.check(times=1) == [88]
+        add_segments(partition, 50)
+        assert await broker.check(times=1) == [56]
+
+    virtually(test)
+
+
+def test_a_deletion_needs_no_free_inode_and_takes_the_snapshots_along():
+    async def test():
+        broker = Broker(quiet(10))
+        (log,) = broker.logs
+        log.disk.max_inodes = 1000
+        log.disk.max_inodes = log.disk.inodes().used
+        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 30
+        assert [name for name in log.disk.listdir(log.directory) if name.endswith(".snapshot")] == [
+            f"{30:020d}.snapshot"
+        ]
+
+    virtually(test)
