@@ -28,7 +28,7 @@ from tests.model.tiering_state import (
 from strandline_tiered.formats.epochs import EpochStart
 from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
 from strandline_tiered.formats.manifest import Entry, Manifest, Stamped, Uploaded, apply, empty_manifest
-from strandline_tiered.protocol.machine import ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.machine import ArchiverState, Context, LocalLog, Step, begin, step
 from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Delete,
@@ -244,9 +244,15 @@ class Tiering:
         found = self._steps.get(key)
         if found is None:
             context = Context(local, now_ms=0, max_uploads=1, rules=self.switches.rules)
-            state, effects = step(self.machines[broker.machine], event, context)
+            state, effects = self._step(self.machines[broker.machine], event, context)
             found = self._steps[key] = self.machines.intern(state), effects
         return self._carry_out(broker._replace(machine=found[0]), found[1])
+
+    def _step(self, state: ArchiverState, event: Event, context: Context) -> Step:
+        if self.switches.scrubs_heed_merges or not isinstance(event, Listed):
+            return step(state, event, context)
+        after, effects = step(replace(state, repairing=()), event, context)
+        return replace(after, repairing=state.repairing), effects
 
     def execute(self, broker: Broker, effect: Effect, bucket: Bucket) -> After:
         """Execute a read and deliver its result."""
@@ -355,13 +361,13 @@ class Tiering:
         return self._put(broker, name, records, effect, SegmentUploaded(entry))
 
     def _repair(self, broker: Broker, effect: Repair) -> Broker:
-        start, end = effect.part.start_offset, effect.part.end_offset
+        """Store one object for all parts. `Broker.log` remembers offloaded records, which a merge reads from the bucket."""
+        start, end = effect.parts[0].start_offset, effect.parts[-1].end_offset
+        obsolete = tuple(part.name for part in effect.parts)
         name = SegmentName(start, broker.epoch, UUID(int=broker.uploads + 1))
         entry = Entry(start, end, name, end - start, end - start, 0, 0, 0)
         broker = broker._replace(uploads=broker.uploads + 1)
-        return self._put(
-            broker, name, broker.log[start:end], effect, Repaired(effect, (entry,), (effect.part.name,))
-        )
+        return self._put(broker, name, broker.log[start:end], effect, Repaired(effect, (entry,), obsolete))
 
     def _reset(self, broker: Broker, effect: ResetLocalLog) -> Broker:
         """Restart the log at an offset. The records below it are remembered, so that they can still be checked."""

@@ -10,6 +10,8 @@ from tests.model.tiering_settings import Bounds
 _APPENDED = Bounds(epochs=3, log_length=1)
 # Two records, of which one is tiered already, and one change of the leader.
 _TIERED = Bounds(epochs=3, log_length=2, records=2, tiered=1)
+# Three tiered records, of which the first two are merged, and one change of the leader.
+_MERGED = Bounds(epochs=3, log_length=3, records=3, tiered=3, merges=1, segment_sizes=(3, 3))
 
 SMALL = (
     replace(_APPENDED, epochs=2, crashes=1),
@@ -37,4 +39,7 @@ ALL = (
     replace(_TIERED, segment_sizes=(1, 1, 1), scrubs=1),
     replace(_TIERED, records=1, log_length=1, repairs=1, scrubs=1, late_answers=True),
     replace(_TIERED, records=1, log_length=1, repairs=1, raises=1, lost_answers=1),
+    replace(_MERGED, scrubs=1, late_answers=True),
+    replace(_MERGED, raises=1),
+    replace(_MERGED, lost_answers=1),
 )

@@ -36,6 +36,7 @@ class Bounds:
     - `raises`: increases of the log start offset by retention or a client, on a current or deposed leader.
     - `scrubs`: scrubs that are started.
     - `repairs`: objects that a leader, current or deposed, finds unusable and uploads again from its log.
+    - `merges`: pairs of adjacent objects that a leader, current or deposed, replaces with one.
     - `unclean_elections`: elections of a replica that lacks records.
     - `late_answers`: the response to a PUT may arrive some time after the PUT took effect.
     - `late_collection`: deletions of manifests may also take effect late, instead of immediately.
@@ -53,6 +54,7 @@ class Bounds:
     raises: int = 0
     scrubs: int = 0
     repairs: int = 0
+    merges: int = 0
     unclean_elections: int = 0
     late_answers: bool = False
     late_collection: bool = False
@@ -71,3 +73,4 @@ class Switches:
     resumes_only_to_serve: bool = True
     claims_when_resuming: bool = True
     releases_are_fenced: bool = True
+    scrubs_heed_merges: bool = True

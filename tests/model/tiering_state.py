@@ -92,6 +92,7 @@ LEFT = (
     "raises",
     "scrubs",
     "repairs",
+    "merges",
     "unclean_elections",
 )
 

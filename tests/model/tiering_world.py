@@ -7,6 +7,7 @@ shared values that it reads, both parts for a step between two brokers, or the s
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import NamedTuple, TypeAlias
 
 from tests.model.tiering_broker import After, Leave, Ops, Tiering, spend
@@ -241,10 +242,15 @@ class World:
         for log_start in range(state.draft.log_start + 1, min(broker.high_watermark, len(broker.log)) + 1):
             after, ops = self.tiering.hear(broker, RaiseLogStart(log_start))
             yield f"leader {me} raises its log start to {log_start}", (after, (spend("raises"), *ops))
-        if self.bounds.repairs and state.repairing is None:
+        if self.bounds.repairs and not state.repairing:
             for part in (part for part in state.draft.parts if part.start_offset >= broker.start):
-                after, ops = self.tiering.hear(broker, RepairDue(part))
+                after, ops = self.tiering.hear(broker, RepairDue((part,)))
                 yield f"leader {me} repairs {name_of(part.name)}", (after, (spend("repairs"), *ops))
+        if self.bounds.merges and not state.repairing:
+            for pair in pairwise(state.draft.parts[:-1]):
+                after, ops = self.tiering.hear(broker, RepairDue(pair, is_merge=True))
+                names = " and ".join(name_of(part.name) for part in pair)
+                yield f"leader {me} merges {names}", (after, (spend("merges"), *ops))
         if not state.is_scrubbing:
             after, ops = self.tiering.hear(broker, ScrubDue())
             yield f"leader {me} begins a scrub", (after, (spend("scrubs"), *ops))

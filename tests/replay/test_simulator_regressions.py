@@ -37,7 +37,8 @@ def original_schedule(number: int) -> Schedule:
         COMBINED_SEEDS + number,
         without=(BucketDamage, DeclaredConfigs, LostSets, Points, Seals, Status, UploadPauses, Volumes),
     )
-    return dataclasses.replace(schedule, steps=tuple(one for one in schedule.steps if one.kind not in later))
+    steps = tuple(step for step in schedule.steps if step.kind not in later)
+    return dataclasses.replace(schedule, steps=steps, eager_merges=False)
 
 
 def test_a_leader_that_waits_for_a_new_epoch_serves_no_readers() -> None:

@@ -85,6 +85,8 @@ class Schedule:
     """The minimum number of client operations; see OPERATIONS_LEAST."""
     tiering: bool = False
     """Whether there is a bucket (`tiering_schedule.py`)."""
+    eager_merges: bool = False
+    """Whether a few objects are enough for a merge (`tier_probes.py`)."""
     machines: int = BROKERS
     """The number of machines. The first BROKERS of them start with a broker (see `scaling_schedule.py`)."""
     transactions: TransactionPlan | None = None

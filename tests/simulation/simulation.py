@@ -183,7 +183,7 @@ class Simulation:
             installed.enter_context(self.probes.installed())
             if schedule.tiering:
                 self.tiers = Tiers(self.cluster, random.Random(f"bucket {schedule.seed}"))
-                installed.enter_context(self.tiers.probes.installed())
+                installed.enter_context(self.tiers.probes.installed(eager_merges=schedule.eager_merges))
             if schedule.combined:
                 assert self.tiers is not None, "a combined schedule has a bucket"
                 world = World(self.cluster, schedule, self.tiers, self._client)

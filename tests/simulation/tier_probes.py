@@ -1,7 +1,7 @@
 """Observes local segment deletions and log start offsets during a tiering schedule, and reports them to the `Ledger`.
 
-Like `Probes`, these probes are installed for one run. They change one limit: manifests spill into pages after a few entries
-instead of a thousand.
+Like `Probes`, these probes are installed for one run. They lower some limits: manifests spill into pages after a few
+entries instead of a thousand, and in most schedules two or three objects are enough for a merge.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from tests.harness.partition_probes import probed
 from tests.simulation.loop import current_process
-from tests.simulation.mutant import patched
+from tests.simulation.mutant import Patch, patched
 from tests.simulation.probes import read_batches
 
 from strandline_broker.log import retention
@@ -21,7 +21,11 @@ from strandline_broker.log.names import parse_log_directory
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.tiering import archiver
-from strandline_tiered.protocol.machine import Context
+from strandline_broker.tiering.merging import runs
+from strandline_tiered.formats.manifest import PageRef
+from strandline_tiered.protocol import machine
+from strandline_tiered.protocol.machine import ArchiverState, Context
+from strandline_tiered.protocol.messages import Repaired
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -34,6 +38,13 @@ if TYPE_CHECKING:
 
 TAIL_ENTRIES = 6
 PAGE_ENTRIES = 4
+_EAGER_MERGES: list[Patch] = [
+    (runs, "small_below_bytes", lambda config: 1_600),
+    (runs.RunRules, "max_bytes", 5_000),
+    (runs, "_MIN_COMPLETE_ENTRIES", 2),
+    (runs, "_MIN_GROWING_ENTRIES", 3),
+    (runs, "_MIN_GROWTH", 2),
+]
 
 
 class TierProbes(PartitionProbe):
@@ -45,7 +56,7 @@ class TierProbes(PartitionProbe):
         ledger.on_truth = self._compare
 
     @contextlib.contextmanager
-    def installed(self) -> Iterator[None]:
+    def installed(self, *, eager_merges: bool) -> Iterator[None]:
         """Watch all logs of this process's brokers."""
         remove_first = retention._remove_first
 
@@ -55,8 +66,23 @@ class TierProbes(PartitionProbe):
 
         few_entries = partial(Context, tail_entries=TAIL_ENTRIES, page_entries=PAGE_ENTRIES)
         patches = [(archiver, "Context", few_entries), (retention, "_remove_first", watched_remove_first)]
-        with probed(self), patched(patches):
+        if eager_merges:
+            patches += _EAGER_MERGES
+        with probed(self), patched([*patches, self._counting_merges()]):
             yield
+
+    def _counting_merges(self) -> Patch:
+        """Return a patch that counts the merges whose results enter a draft."""
+        finish_repair = machine._finish_repair
+
+        def counted(state: ArchiverState, event: Repaired, context: Context) -> ArchiverState:
+            after = finish_repair(state, event, context)
+            if event.effect.is_merge and after.draft is not state.draft:
+                self.ledger.journal.count("merges")
+                self.ledger.journal.count("merges of pages", isinstance(event.parts[0], PageRef))
+            return after
+
+        return machine, "_finish_repair", counted
 
     # -- what replicas do ----------------------------------------------------------------------------------------------
 

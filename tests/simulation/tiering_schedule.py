@@ -27,6 +27,8 @@ from tests.simulation.schedule import (
 )
 
 TIERING_SEEDS = 1_000_000
+EAGER_MERGES_SHARE = 0.75
+"""The share of schedules with many merges. The others keep long manifests with many pages."""
 MAY_LOSE = TopicPlan(
     "u",
     1,
@@ -195,6 +197,7 @@ def draw_tiering(seed: int) -> Schedule:
         settings=settings,
         operations=OPERATIONS_LEAST,
         tiering=True,
+        eager_merges=rng.random() < EAGER_MERGES_SHARE,
     )
 
 

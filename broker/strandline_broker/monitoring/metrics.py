@@ -876,6 +876,18 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
         lambda tiering: tiering.uploader.in_flight,
     ),
     _Row(
+        "strandline_tier_merges",
+        _COUNTER,
+        "Objects that merges have stored in the bucket.",
+        lambda tiering: tiering.merges.stored_objects,
+    ),
+    _Row(
+        "strandline_tier_merged_objects",
+        _COUNTER,
+        "Small objects that merges have copied into larger ones.",
+        lambda tiering: tiering.merges.merged_inputs,
+    ),
+    _Row(
         "strandline_tier_failures",
         _COUNTER,
         "Archiver operations that failed and are retried.",

@@ -90,9 +90,8 @@ async def estimate_records(log: Log, offsets: range, stable_offset: int, max_bat
 
 
 async def _count_remote(remote: RemoteLog, start: int, max_batches: int) -> RecordCount:
-    batches = iter_batches(await remote.read(start, _REMOTE_BYTES))
-    headers = [header for _, header in islice(batches, max_batches)]
-    aborted = await remote.aborted_transactions(start)
+    data, aborted = await remote.read_with_aborts(start, _REMOTE_BYTES)
+    headers = [header for _, header in islice(iter_batches(data), max_batches)]
     records = _visible_records(headers, start, aborted)
     return RecordCount(records, headers[-1].next_offset if headers else start)
 

@@ -82,10 +82,19 @@ class RemoteLog(Protocol):
         """
         ...
 
+    async def read_with_aborts(
+        self, offset: int, max_bytes: int
+    ) -> tuple[bytes | memoryview, Sequence[AbortedTransaction]]:
+        """Return the results of `read` and `aborted_transactions` from the same object. Raises RemoteError.
+
+        Between two separate calls, a repair could replace the object with shorter ones, which list fewer transactions.
+        """
+        ...
+
     async def aborted_transactions(self, offset: int) -> Sequence[AbortedTransaction]:
         """Return the aborted transactions that overlap the range from `offset` to the end of its segment object.
 
-        They may begin or end in other objects. This covers any `read`, which never spans objects. Raises RemoteError.
+        They may begin or end in other objects. Raises RemoteError.
         """
         ...
 

@@ -189,8 +189,7 @@ class RemoteReads:
             async with self._slots:
                 read.started = True
                 self.reads += 1
-                data = await remote.read(offset, max_bytes)
-                aborted = await remote.aborted_transactions(offset)
+                data, aborted = await remote.read_with_aborts(offset, max_bytes)
         except NotRemote as error:
             self._failing_since = None  # an absent offset is no failure of the bucket
             read.error = self._error_for_absent_offset(read.key, remote, error)

@@ -36,6 +36,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import zlib
 from collections import Counter
 from dataclasses import replace
@@ -57,6 +58,7 @@ from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
 from strandline_broker.tiering.divergence import has_reused_offsets, last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
+from strandline_broker.tiering.merging.merger import BucketMerger
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
@@ -114,6 +116,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
+    from strandline_broker.tiering.merging.transfers import MergeTransfers
     from strandline_broker.tiering.uploader import SegmentUploader
     from strandline_tiered.formats.epochs import History
     from strandline_tiered.formats.keys import PartitionKeys
@@ -140,6 +143,8 @@ KEEP_TOMBSTONES_S = 30.0
 """How long the cleaner keeps tombstones for uploads while requests to the bucket fail."""
 _POLL_INTERVAL_S = 0.05
 """How often the archiver checks whether the upload that a new replica waits for has finished."""
+_RELOAD_DELAY_S = 5.0
+"""Limits how often failed reads make a leader without a manifest search for its offloaded records."""
 _MAINTENANCE_EFFECTS = (Delete, ListAll, ReadPage, Repair)
 """Effects whose failure does not keep new records from reaching the bucket."""
 _SKIP_DAMAGE = (
@@ -194,7 +199,7 @@ class Archiver:
     """Executes the tiering protocol's effects for one partition in one leader epoch.
 
     The owner calls `begin` once, `poll_log` regularly, and `close` when the leadership ends. It may read `state` for
-    reports. `BucketScrub` and `BucketRepair` use the members that `ArchiverInterface` lists.
+    reports. `BucketScrub`, `BucketRepair` and `BucketMerger` use the members that `ArchiverInterface` lists.
 
     The arguments that set the archiver's behaviour are:
 
@@ -217,6 +222,7 @@ class Archiver:
         *,
         bucket: BucketEffects,
         uploader: SegmentUploader,
+        merges: MergeTransfers,
         reader: BucketReader,
         clock: Clock,
         loop: asyncio.AbstractEventLoop,
@@ -249,8 +255,8 @@ class Archiver:
         self._wants_epoch = wants_epoch
         self._distrusts_epochs = distrusts_epochs
         self._ownership = ownership
-        # Whether `_serve_offloaded` was started.
-        self._has_started_serving_offloaded = False
+        # The earliest time at which `_serve_offloaded` starts. It is infinite after a start, until an object is missing.
+        self._serve_offloaded_at = -math.inf
         # The protocol's `abandoned_below` at the last attempt to replace a diverging manifest. Another attempt is made
         # only when that offset changes, which means that an administrator has deleted records.
         self._replaced_below: int | None = None
@@ -287,6 +293,9 @@ class Archiver:
         self.problems = problems if problems is not None else Problems(clock.now_ms)
         self.repair = BucketRepair(self)
         self._scrub = BucketScrub(self, self.repair)
+        self._merger = BucketMerger(self, self._scrub, merges, rng)
+        self.has_scrubbed = False
+        """Whether a scrub of this epoch has passed a complete listing to the protocol."""
         self.has_died = False
         """Whether an unexpected error lost an event that the protocol awaits. The archiver must then be replaced."""
 
@@ -380,6 +389,7 @@ class Archiver:
             self._poll_without_manifest()
         self._scrub.poll()
         self.repair.poll()
+        self._merger.poll()
 
     @property
     def _is_aligning(self) -> bool:
@@ -394,6 +404,18 @@ class Archiver:
         object during that delay, and the gate cannot check the pins. So no deletion is issued in the first place.
         """
         return self._ownership.may_delete_records and self._ownership.may_remove_objects
+
+    @property
+    def may_merge(self) -> bool:
+        """Whether small objects may be merged now. Their deletion must be permitted, and all other work comes first."""
+        state, partition = self.state, self.partition
+        if state.phase is not ArchiverPhase.READY or state.draft is None or self.has_ended:
+            return False
+        if partition.log.config.compact or state.draft.compacted or partition.hidden:
+            return False
+        if self._is_aligning or self.is_failing or self.repair.pending_damage():
+            return False
+        return self.copies and self._may_delete and not self._ownership.is_shut
 
     def set_pins(self, pins: Pins) -> None:
         """Replace the pins, and delete the objects that they no longer protect."""
@@ -420,7 +442,7 @@ class Archiver:
             return
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         sealed_bytes = log.size_bytes - log.active.size
-        inputs = (sealed_bytes, draft.size, is_refresh_due(log, draft, now_ms))
+        inputs = (sealed_bytes, len(log.segments), draft.size, is_refresh_due(log, draft, now_ms))
         if inputs == self._rewrite_inputs:
             return
         start = rewrite_start(log, draft, now_ms)
@@ -674,6 +696,8 @@ class Archiver:
                     self._release(effect)
                 case Report(problem):
                     logger.error("%r: tiering: %s", self.partition, problem)
+                case Repair(is_merge=True):
+                    self.spawn(self._run_merge(effect))
                 case Repair():
                     self.spawn(self._run_repair(effect))
                 case ResetLocalLog():
@@ -732,6 +756,7 @@ class Archiver:
             # takeover may have written, so that they are kept.
             own_names = tuple(name for name in event.names if not self._precedes_takeover(name.leader_epoch))
             event = replace(event, names=own_names)
+            self.has_scrubbed |= bool(own_names)
         if isinstance(event, Stored):
             self.repair.note_stored(event.effect)
         if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
@@ -744,6 +769,14 @@ class Archiver:
     async def _run_repair(self, effect: Repair) -> None:
         event, failure = await self.repair.execute(effect)
         await self._report_result(effect, event, failure)
+
+    async def _run_merge(self, effect: Repair) -> None:
+        """Execute a merge. The merger has its own backoff, so that a failure does not keep a repair waiting."""
+        event, failure = await self._merger.execute(effect)
+        if failure is not None:
+            self.failures += 1
+            logger.warning("%r: cannot merge small objects, retrying later: %s", self.partition, failure)
+        self.handle(event)
 
     async def _upload(self, effect: Upload | UploadRange) -> None:
         event: Event
@@ -939,10 +972,9 @@ class Archiver:
         manifest, that replacement is started.
         """
         state = self.state
-        if not self._has_started_serving_offloaded and (
-            state.mismatch is not None or self._ownership.is_shut
-        ):
-            self._has_started_serving_offloaded = True
+        is_blocked = state.mismatch is not None or self._ownership.is_shut
+        if is_blocked and self.clock.monotonic() >= self._serve_offloaded_at:
+            self._serve_offloaded_at = math.inf
             self.spawn(self._serve_offloaded())
         is_accepted = state.mismatch is Mismatch.DIVERGED and not self.divergence
         if is_accepted and self._may_write and self._replaced_below != state.abandoned_below:
@@ -1020,7 +1052,12 @@ class Archiver:
         """Let consumers read the offloaded records although the protocol has adopted no manifest."""
         manifest = await self._load_offloaded()
         if manifest is not None and self.remote is None and not self.has_ended:
-            self.tier.remote = self.reader.log_of(self.keys, manifest)
+            self.tier.remote = offloaded = self.reader.log_of(self.keys, manifest)
+            offloaded.on_gone = self._reload_offloaded_soon
+
+    def _reload_offloaded_soon(self) -> None:
+        """Search for the offloaded records again, because the bucket's owner may have merged their objects."""
+        self._serve_offloaded_at = min(self._serve_offloaded_at, self.clock.monotonic() + _RELOAD_DELAY_S)
 
     async def _load_offloaded(self) -> Manifest | None:
         backoff = _new_backoff(self._rng)

@@ -1,8 +1,8 @@
-"""Describes what the scrub and the repair of a partition's objects may use of their `Archiver`.
+"""Describes what the scrub, the repair and the merges of a partition's objects may use of their `Archiver`.
 
 An `Archiver` keeps the bucket up to date with one partition. It owns a `BucketScrub`, which searches for missing or
-damaged objects, and a `BucketRepair`, which replaces them. Both need to call back into the archiver. They depend on this
-protocol instead of the class, which avoids an import cycle and shows how much of the archiver they rely on.
+damaged objects, a `BucketRepair`, which replaces them, and a `BucketMerger`. They need to call back into the archiver, and
+depend on this protocol instead of the class. That avoids an import cycle and shows how much of the archiver they rely on.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ class ArchiverInterface(Protocol):
     """Executes the protocol's requests to the bucket, such as listings and deletions."""
     uploader: SegmentUploader
     reader: BucketReader
+    has_scrubbed: bool
+    """Whether a scrub has completed in this epoch."""
     clock: Clock
     problems: Problems
     """The conditions that the broker reports in its status."""
@@ -55,6 +57,11 @@ class ArchiverInterface(Protocol):
     @property
     def should_copy(self) -> bool:
         """Whether the topic's configuration sends new segments to the bucket."""
+        ...
+
+    @property
+    def may_merge(self) -> bool:
+        """Whether the partition's small objects may be merged now."""
         ...
 
     @property

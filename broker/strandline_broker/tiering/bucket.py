@@ -43,9 +43,11 @@ from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.compacted import bytes_from, expired_below
 from strandline_broker.tiering.earlier_uploads import Listings, UploadSearch
 from strandline_broker.tiering.gate import BucketGate
+from strandline_broker.tiering.merging.transfers import MergeTransfers
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_cluster.config_losses import is_retention_paused
+from strandline_cluster.formats import FORMAT_9
 from strandline_cluster.model import ANNOTATION_ACCEPT
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_tiered.formats.envelope import FormatError
@@ -237,6 +239,7 @@ class Tiering:
         suspension: Callable[[], Suspension] = Suspension,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
+        may_merge: Callable[[], bool] = lambda: False,
         problems: Problems | None = None,
     ) -> None:
         """Create the caches and the uploader. Raises IdentityError if the cluster id is not a UUID.
@@ -250,6 +253,7 @@ class Tiering:
         - `suspension` describes the time for which the cluster was suspended.
         - `purged_ids` returns the ids of the topics that are permanently deleted.
         - `may_lose_records` returns whether a topic prefers the loss of unreadable records to being unavailable.
+        - `may_merge` returns whether the cluster's format version permits merges of small objects.
         """
         try:
             self.cluster_id = UUID(cluster_id)
@@ -301,6 +305,9 @@ class Tiering:
         disk_cache = self._disk_cache(cache_directory)
         self.reader = BucketReader(store, config.tiering_cache_memory_bytes, disk_cache)
         self.uploader = self._create_uploader(threads)
+        self.merges = MergeTransfers(
+            self.uploader, executor=threads.pool("tier-merge"), clock=clock, is_enabled=may_merge
+        )
         self.on_archiver: Callable[[Archiver], None] = lambda _: None
         """Called with each archiver that has just started."""
         self.failures = 0
@@ -371,6 +378,7 @@ class Tiering:
             suspension=lambda: suspension_of(view.state),
             purged_ids=lambda: view.purged_ids,
             may_lose_records=partial(_allows_unclean_elections, view),
+            may_merge=lambda: view.format_version >= FORMAT_9,
             problems=problems,
         )
 
@@ -482,6 +490,7 @@ class Tiering:
             keys,
             bucket=BucketEffects(store, keys, epoch, self._new_id),
             uploader=self.uploader,
+            merges=self.merges,
             reader=self.reader,
             clock=self._clock,
             loop=self._loop,
@@ -524,6 +533,7 @@ class Tiering:
         await self.reader.close()
         await self.store.close()
         self._executor.shutdown()
+        self.merges.executor.shutdown()
         self._cache_executor.shutdown()
 
     # -- upkeep --------------------------------------------------------------------------------------------------------

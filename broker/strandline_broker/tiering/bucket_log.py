@@ -47,10 +47,12 @@ from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, NO_TIMESTAMP, read_
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.manifest import Entry, PageRef, find_in
 from strandline_tiered.formats.manifest_format import load_page
-from strandline_tiered.formats.segment_object import FOOTER_BYTES, parse_footer, parse_tail
+from strandline_tiered.formats.point_cut import OpenTransaction
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, Tail, parse_footer, parse_tail
 from strandline_tiered.reading.losses import readable_from
 from strandline_tiered.reading.remote_reader import ReaderConfig, RemoteReader, SegmentRef
 from strandline_tiered.reading.scans import MAX_SCANS
+from strandline_tiered.restore.point_objects import producer_snapshot
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
@@ -149,20 +151,22 @@ class BucketReader:
         epoch_starts = [(start.epoch, start.start_offset) for start in epochs]
         if last is None:
             return TailState(epoch_starts, [])
-        tail = await self.tail_state(last.key(keys), last.end_offset)
+        tail = await self.tail_state(last.key(keys), last.end_offset, may_be_within=True)
         return TailState(epoch_starts, tail.producers)
 
-    async def tail_state(self, segment_key: str, offset: int) -> TailState:
-        """See `TierBootstrap.tail_state`."""
+    async def tail_state(self, segment_key: str, offset: int, *, may_be_within: bool = False) -> TailState:
+        """See `TierBootstrap.tail_state`. `may_be_within` accepts an incomplete state for an offset before the end."""
         try:
             size = (await self._store.head(segment_key)).size
             footer_data = await self._store.get(segment_key, max(size - FOOTER_BYTES, 0), size)
             footer = parse_footer(footer_data, size)
             tail_data = await self._store.get(segment_key, footer.log_bytes, size)
             tail = parse_tail(tail_data, size)
-            if footer.info.end_offset != offset:
-                raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
             companions = tail.companions
+            if may_be_within and offset < footer.info.end_offset:
+                companions = companions._replace(producers=_snapshot_within(segment_key, tail, offset))
+            elif footer.info.end_offset != offset:
+                raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
             producers = decode_snapshot(companions.producers) if companions.producers else []
         except (NoSuchObject, FormatError, CorruptSnapshot) as error:
             raise RemoteCorrupt(f"{segment_key}: {error}") from error
@@ -209,6 +213,19 @@ class BucketLog:
 
         return await self._retry_on_new_manifest(read)
 
+    async def read_with_aborts(
+        self, offset: int, max_bytes: int
+    ) -> tuple[memoryview, list[AbortedTransaction]]:
+        """See `RemoteLog.read_with_aborts`."""
+
+        async def read() -> tuple[memoryview, list[AbortedTransaction]]:
+            self._check_lost(offset)
+            with self._translate_errors(offset):
+                entry = await self._entry(offset)
+                return await self._read(entry, offset, max_bytes), await self._aborted_in(entry, offset)
+
+        return await self._retry_on_new_manifest(read)
+
     def is_lost(self, offset: int) -> bool:
         """Return whether it is certain that no replica can repair the object that holds `offset`."""
         return any(loss.start_offset <= offset < loss.end_offset for loss in self.losses)
@@ -241,7 +258,7 @@ class BucketLog:
                     raise
 
     async def _read(self, entry: Entry, offset: int, max_bytes: int) -> memoryview:
-        """Return complete batches of one object, starting with the batch that holds `offset`."""
+        """Return complete batches of one entry, starting with the batch that holds `offset`."""
         segment, reader = self._segment_ref(entry), self._reader.segments
         next_segment = await self._next_segment(entry)
         position = self._reader.take_read_end(segment, offset)
@@ -252,7 +269,9 @@ class BucketLog:
         wanted = reader.preferred_bytes(segment, position, max(max_bytes, _MIN_READ_BYTES))
         while position < segment.log_bytes:
             data = memoryview(await reader.read(segment, position, wanted))
-            batch_range = _find_complete_batches(segment.key, position, data, offset, max_bytes)
+            batch_range = _find_complete_batches(
+                segment.key, position, data, range(offset, entry.end_offset), max_bytes
+            )
             if batch_range.end > batch_range.start:
                 self._reader.note_read_end(segment, batch_range.next_offset, position + batch_range.end)
                 reader.advance(
@@ -281,15 +300,14 @@ class BucketLog:
 
     async def _aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         with self._translate_errors(offset):
-            entry = await self._entry(offset)
-            if not entry.has_aborted_transactions:
-                return []
-            tail = await self._reader.segments.summary(self._segment_ref(entry))
-            try:
-                aborted = decode_aborted(tail.aborted_transactions)
-            except DecodeError as error:
-                raise RemoteCorrupt(f"{entry.key(self._keys)}: {error}") from error
-        return [transaction for transaction in aborted if transaction.last_offset >= offset]
+            return await self._aborted_in(await self._entry(offset), offset)
+
+    async def _aborted_in(self, entry: Entry, offset: int) -> list[AbortedTransaction]:
+        """Return the aborted transactions that overlap an entry from `offset` on."""
+        if not entry.has_aborted_transactions:
+            return []
+        tail = await self._reader.segments.summary(self._segment_ref(entry))
+        return _aborted_between(entry.key(self._keys), tail, offset, entry.end_offset)
 
     async def end_of_object(self, offset: int) -> int:
         """Return the end of the entry that holds `offset`, or of its page if that is unreadable. Raises RemoteError."""
@@ -470,7 +488,7 @@ class BucketLog:
         return best
 
     async def _batches(self, entry: Entry, position: int) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches of an object from a position on."""
+        """Yield the batches of an object from a position to the end of the entry."""
         segment = self._segment_ref(entry)
         wanted_bytes = _SCANNED_BYTES
         while position < entry.log_bytes:
@@ -479,6 +497,8 @@ class BucketLog:
             at, needed_bytes = 0, HEADER_SIZE
             while at + HEADER_SIZE <= len(data):
                 header = _checked_header(segment.key, position + at, data, at)
+                if header.base_offset >= entry.end_offset:
+                    return
                 if at + header.size > len(data):
                     needed_bytes = header.size
                     break
@@ -491,6 +511,32 @@ class BucketLog:
             position = next_position
             wanted_bytes = max(_SCANNED_BYTES, needed_bytes)
             await asyncio.sleep(0)  # a cached read does not yield
+
+
+def _aborted_between(key: str, tail: Tail, start: int, end: int) -> list[AbortedTransaction]:
+    """Return an object's aborted transactions that begin below `end`, and whose markers are at or after `start`."""
+    try:
+        aborted = decode_aborted(tail.aborted_transactions)
+    except DecodeError as error:
+        raise RemoteCorrupt(f"{key}: {error}") from error
+    return [
+        transaction
+        for transaction in aborted
+        if transaction.first_offset < end and transaction.last_offset >= start
+    ]
+
+
+def _snapshot_within(key: str, tail: Tail, offset: int) -> bytes:
+    """Return a producer snapshot for an offset within an object, whose own snapshot describes its end.
+
+    The result has only the open transactions that were aborted later, because the leader must write their markers again.
+    Their producer epoch is unknown. Epoch 0 fences no producer.
+    """
+    transactions = [
+        OpenTransaction(aborted.producer_id, 0, aborted.first_offset)
+        for aborted in _aborted_between(key, tail, offset, offset)
+    ]
+    return producer_snapshot(transactions, tail.footer.info.max_timestamp)
 
 
 def _overlaps(part: Entry | PageRef, start: int, end: int) -> bool:
@@ -536,18 +582,22 @@ class _BatchRange(NamedTuple):
 
 
 def _find_complete_batches(
-    key: str, position: int, data: memoryview, offset: int, max_bytes: int
+    key: str, position: int, data: memoryview, offsets: range, max_bytes: int
 ) -> _BatchRange:
-    """Find the complete batches in `data`, starting with the one that holds `offset`.
+    """Find the complete batches in `data` that overlap `offsets`.
 
     The first batch may exceed `max_bytes`. `key` and `position` locate `data` in the bucket, for error messages.
     """
-    next_offset = offset
+    next_offset = offset = offsets.start
     start = end = -1  # until the first wanted batch is reached
     at = 0
     while at + HEADER_SIZE <= len(data):
         header = _checked_header(key, position + at, data, at)
         after = at + header.size
+        if header.base_offset >= offsets.stop:
+            if start < 0:
+                raise RemoteCorrupt(f"{key} has no batch that holds offset {offset}")
+            break
         if header.last_offset >= offset:
             if start < 0:
                 start = end = at

@@ -3,10 +3,11 @@
 Every replica keeps the whole of a compacted log, and the bucket has only a copy (design 7.5). The cleaner removes
 superseded records from the local log, but uploaded objects are immutable, so the copy keeps those records and grows. The
 leader therefore occasionally does a *rewrite*: it uploads its log again from some offset on, and replaces the objects
-from that offset on. There are two reasons for a rewrite:
+from that offset on. There are three reasons for a rewrite:
 
 - It frees at least as many bytes in the bucket as it uploads.
 - The topic sets `max.compaction.lag.ms`, so removed records must also leave the bucket in time. This is a *refresh*.
+- The cleaner has joined so many small segments that the copy has far more objects than the log has segments.
 
 The archiver calls `rewrite_start` to decide. `Tiering` calls `expired_below` wherever retention depends on the local log.
 """
@@ -17,8 +18,10 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.fragmentation import allowance
 from strandline_broker.log.record_times import is_older
 from strandline_broker.log.scan import CorruptBatch
+from strandline_tiered.formats.manifest import PageRef, parts_above
 from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_rewrite
 
 if TYPE_CHECKING:
@@ -53,6 +56,8 @@ def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
     Raises KafkaError if the local log cannot be read.
     """
     starts = rewrite_starts(manifest, log.start_offset, log.compaction.offsets.removed_below)
+    if _is_fragmented(log, manifest, starts[0]):
+        return starts[0]
     not_uploaded_bytes = bytes_from(log, manifest.end_offset)
 
     def local_bytes(start: int) -> int:
@@ -66,6 +71,12 @@ def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
         if stored_bytes > local_bytes(earliest_start):
             return earliest_start
     return worthwhile_rewrite(manifest, starts, local_bytes)
+
+
+def _is_fragmented(log: Log, manifest: Manifest, start: int) -> bool:
+    """Whether a rewrite from `start`, which stores one object for each segment, saves more than the log's allowance."""
+    replaced = sum(part.count if isinstance(part, PageRef) else 1 for part in parts_above(manifest, start))
+    return replaced - len(log.segments) > allowance(log.size_bytes)
 
 
 def expired_below(log: Log, high_watermark: int, now_ms: int) -> int:

@@ -22,7 +22,7 @@ from strandline_broker.wire.batch import read_header
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import epoch_at, extended, history_of
 from strandline_tiered.formats.keys import MANIFESTS, ManifestName
-from strandline_tiered.formats.manifest import PageRef, empty_manifest
+from strandline_tiered.formats.manifest import Entry, PageRef, empty_manifest, parts_above
 from strandline_tiered.formats.manifest_format import decode_manifest, load_page
 from strandline_tiered.stores.object_store import NoSuchObject
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.batch import BatchHeader
     from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.manifest import Manifest
+    from strandline_tiered.formats.manifest import Manifest, Part
     from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_MANIFESTS = 8
@@ -110,7 +110,7 @@ async def load_offloaded(
             if best is None:
                 best = manifest
             elif manifest.log_start < best.log_start:
-                still_exists = await _has_object(store, keys, manifest, log_start)
+                still_exists = await _has_objects(store, keys, manifest, log_start)
                 if still_exists:
                     best = manifest
             if best.log_start <= log_start:
@@ -135,31 +135,42 @@ def _candidates(names: list[ManifestName]) -> list[ManifestName]:
     return sorted({*names[-_MAX_MANIFESTS:], *last_of_recent_epochs}, reverse=True)
 
 
-async def _has_object(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> bool:
-    """Whether the manifest's first object from `offset` on exists. Deletions remove the oldest objects first."""
-    part = manifest.first_from(max(offset, manifest.log_start))
-    if part is None:
-        return False
-    try:
-        await store.head(part.key(keys))
-    except NoSuchObject:
-        return False
-    return True
+async def _has_objects(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> bool:
+    """Whether all objects of the manifest from `offset` on exist. A merge can have deleted any of them.
+
+    Raises NoSuchObject or FormatError for an unusable page.
+    """
+    offset = max(offset, manifest.log_start)
+    parts = parts_above(manifest, offset)
+    present = {keys.parse(info.key) async for info in store.list(keys.prefix)}
+    for part in parts:
+        for entry in await _entries_of(store, keys, part):
+            # An object with an origin lies under another prefix, where no copy of this cluster deletes it.
+            if entry.end_offset > offset and not entry.origin and entry.name not in present:
+                return False
+    return bool(parts)
+
+
+async def _entries_of(store: ObjectStore, keys: PartitionKeys, part: Part) -> tuple[Entry, ...]:
+    if isinstance(part, PageRef):
+        return load_page(part, await store.get(part.key(keys)))
+    return (part,)
 
 
 async def _manifest_below(
     store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int
 ) -> Manifest:
-    """Return a manifest, only in memory, with those entries of `manifest` that begin below `offset`."""
+    """Return a manifest, only in memory, with the records of `manifest` below `offset`."""
     empty = empty_manifest(keys.topic_id, keys.partition, min(manifest.log_start, offset))
     parts = [part for part in manifest.parts if part.start_offset < offset]
     if not parts or manifest.log_start >= offset:
         return empty
-    last_part = parts[-1]
-    if isinstance(last_part, PageRef):
-        # The page may extend past `offset`, so its entries take its place.
-        entries = load_page(last_part, await store.get(last_part.key(keys)))
-        parts[-1:] = [entry for entry in entries if entry.start_offset < offset]
-    end = parts[-1].end_offset
+    # A page may extend past `offset`, so its entries take its place.
+    *earlier, last = (
+        entry for entry in await _entries_of(store, keys, parts[-1]) if entry.start_offset < offset
+    )
+    # The other copy of the cluster may have merged the shared records with later ones that only it has.
+    end = min(last.end_offset, offset)
+    parts[-1:] = [*earlier, replace(last, end_offset=end)]
     epochs = extended((), manifest.epochs, end)
     return replace(empty, parts=tuple(parts), end_offset=end, high_watermark=end, epochs=epochs)

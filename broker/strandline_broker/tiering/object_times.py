@@ -120,6 +120,17 @@ class ObjectTimes:
         finally:
             self._is_reading = False
 
+    async def written_ms(self, remote: Objects, part: Part) -> int:
+        """Return the time from which a part's records age if they have no timestamps. Raises RemoteError."""
+        return await _written_ms(remote, part, self._fallback_ms(remote, part))
+
+    def _fallback_ms(self, remote: Objects, part: Part) -> int:
+        # A manifest is always written after its records, so its time is a safe substitute. Use the earliest known
+        # manifest that has the part. It is the last resort, because every new leader writes a manifest, so each election
+        # would postpone the expiry.
+        is_in_first_manifest = part.end_offset <= self._first_end_offset
+        return self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms
+
     def _forget_below(self, log_start: int) -> None:
         self._times_ms = {
             part: time_ms for part, time_ms in self._times_ms.items() if part.end_offset > log_start
@@ -135,11 +146,7 @@ class ObjectTimes:
         newest_ms = self.newest_ms(part)
         if newest_ms != NO_TIMESTAMP:
             return newest_ms < cutoff_ms
-        # A manifest is always written after its records, so its time is a safe substitute. Use the earliest known
-        # manifest that has the part. It is the last resort, because every new leader writes a manifest, so each election
-        # would postpone the expiry.
-        is_in_first_manifest = part.end_offset <= self._first_end_offset
-        fallback_ms = self._first_written_ms if is_in_first_manifest else remote.manifest.written_at_ms
+        fallback_ms = self._fallback_ms(remote, part)
         try:
             if isinstance(part, Entry):
                 async with read_slots:

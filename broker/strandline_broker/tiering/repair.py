@@ -78,6 +78,13 @@ class Damage:
     """For a page: False once the segment objects have proved insufficient to rebuild it."""
 
 
+def obsolete_names(old_objects: Collection[Part], new_entries: Collection[Entry]) -> tuple[Name, ...]:
+    """Return the old objects that become garbage once the new entries have replaced them."""
+    kept_names = {entry.name for entry in new_entries}
+    # An object with an `origin` lies under another cluster's prefix, so this cluster must not delete it.
+    return tuple(old.name for old in old_objects if not old.origin and old.name not in kept_names)
+
+
 class BucketRepair:
     """The known damage of one archiver's partition, and the work to repair it."""
 
@@ -335,16 +342,20 @@ class BucketRepair:
             return
         part = state.draft.find(max(damage.part.start_offset, state.draft.log_start))
         if part is not None and part.name == damage.listed_in:
-            archiver.handle(RepairDue(part))
+            archiver.handle(RepairDue((part,)))
 
     # -- reports -------------------------------------------------------------------------------------------------------
+
+    def pending_damage(self) -> list[Damage]:
+        """Return the damage that awaits a repair, oldest first."""
+        # Lost records have their own condition. Volumes hold the newest records, so only later damage can be repaired.
+        lost_until = self.losses[-1].end_offset if self.losses else 0
+        return [damage for damage in self._damage_by_offset() if damage.part.end_offset > lost_until]
 
     def _report_damage(self) -> None:
         """Report the oldest damage that still awaits a repair. If there is none, clear the report and review less often."""
         problems = self._archiver.problems
-        # Lost records have their own condition. Volumes hold the newest records, so only later damage can be repaired.
-        lost_until = self.losses[-1].end_offset if self.losses else 0
-        pending = [damage for damage in self._damage_by_offset() if damage.part.end_offset > lost_until]
+        pending = self.pending_damage()
         if pending:
             awaits_uploads = self._needs_rewrite(pending[0].part) and not self._archiver.should_copy
             next_step = _SWITCH_UPLOADS_ON if awaits_uploads else ""
@@ -387,7 +398,7 @@ class BucketRepair:
 
     async def execute(self, effect: Repair) -> tuple[Event, Exception | None]:
         """Store the replacements of a part's unusable objects. Return the resulting event, and the error if it failed."""
-        part = effect.part
+        (part,) = effect.parts
         # `replacements` go into the manifest. `old_objects` and `new_entries` determine which objects become garbage.
         replacements: tuple[Part, ...]
         old_objects: tuple[Part, ...]
@@ -404,10 +415,7 @@ class BucketRepair:
                 old_objects = (part, *old_entries)
         except (RemoteError, KafkaError, ObjectStoreError, FormatError) as error:
             return Failed(effect), error
-        kept_names = {entry.name for entry in new_entries}
-        # An object with an `origin` lies under another cluster's prefix, so this cluster must not delete it.
-        obsolete = tuple(old.name for old in old_objects if not old.origin and old.name not in kept_names)
-        return Repaired(effect, replacements, obsolete), None
+        return Repaired(effect, replacements, obsolete_names(old_objects, new_entries)), None
 
     async def _old_and_new_entries(self, page: PageRef) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
         """Return the entries of a page as far as they are known, and the entries of its replacement."""

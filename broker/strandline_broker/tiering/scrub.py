@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import ClaimName
+from strandline_tiered.formats.keys import ClaimName, SegmentName
 from strandline_tiered.formats.manifest import Entry, PageRef
 from strandline_tiered.formats.manifest_format import load_page
 from strandline_tiered.protocol.messages import ListAll, Listed, MetadataLost
@@ -168,7 +168,22 @@ class BucketScrub:
         readable = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
         # The protocol knows only the manifest's own parts, so it must be told which objects the pages reference.
         paged = frozenset(readable).union(entry.name for entries in readable.values() for entry in entries)
-        return Listed(listed.effect, listed.names if is_intact else (), paged)
+        names = self._without_possible_copies(listed.names) if is_intact else ()
+        return Listed(listed.effect, names, paged)
+
+    def _without_possible_copies(self, names: tuple[Name, ...]) -> tuple[Name, ...]:
+        """Hide the segments that may hold the records of missing objects, so that they are not deleted.
+
+        If the newest manifest has vanished, this leader may have loaded an older one that lists the deleted inputs of
+        a merge. The merged object is then unreferenced, although it is the only copy.
+        """
+        missing_ends = [
+            damage.part.end_offset for damage in self._repair.damage.values() if damage.problem == _MISSING
+        ]
+        kept_below = max(missing_ends, default=0)
+        return tuple(
+            name for name in names if not isinstance(name, SegmentName) or name.base_offset >= kept_below
+        )
 
     async def _read_page(self, page: PageRef) -> tuple[Entry, ...] | str:
         """Return a page's entries, or its `Damage.problem`. The cache is not used. Raises ObjectStoreError."""

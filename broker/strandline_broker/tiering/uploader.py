@@ -131,8 +131,9 @@ class SegmentUploader:
         self.read_slots = asyncio.Semaphore(max_uploads)
         """Limits how many stored objects the scrub reads in full at a time. These reads do not take upload slots."""
         self._max_uploads = max_uploads
-        # The configured bandwidth limit, and the much higher rate that only keeps uploads from starting together.
-        self._pace = Pace(bytes_per_second, clock)
+        self.pace = Pace(bytes_per_second, clock)
+        """The configured bandwidth limit, which merges share."""
+        # A much higher rate, which only keeps uploads from starting together.
         self._spacing = Pace(SPACING_BYTES_PER_S, clock)
         # For metrics.
         self.uploads = 0
@@ -326,7 +327,7 @@ class SegmentUploader:
 
     async def _put(self, keys: PartitionKeys, entry: Entry, built: SegmentObject) -> None:
         """Store an object, and read it back unless the store has checked it. Raises ObjectStoreError."""
-        await self._pace.take(built.size)
+        await self.pace.take(built.size)
         self.store_checks = await self.store.put(entry.key(keys), built)
         if not self.store_checks:
             try:

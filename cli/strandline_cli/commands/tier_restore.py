@@ -73,6 +73,7 @@ from strandline_tiered.restore.restorer import Progress
 from strandline_tiered.stores.object_store import ObjectStore, SourceFailed
 
 PROGRESS_INTERVAL_S = 2.0
+_MAX_ATTEMPTS = 10
 _NOT_EMPTY = "NotEmpty"
 """The reason of a StalledError about a destination that holds something which this restore must not replace."""
 _RESUME_ADVICE = "run the same command again to resume"
@@ -162,7 +163,7 @@ async def restore(
     try:
         async with opened(choice) as bucket, open_destination() as destination:
             try:
-                report = await _restore(bucket, choice, destination, options)
+                report = await _restore_with_retries(bucket, choice, destination, options)
             except StalledError as error:
                 raise click.ClickException(
                     await _explain_stall(error, destination, choice, options)
@@ -182,6 +183,18 @@ async def restore(
     if report.is_done:
         return f"restored {subject}, which is cluster {report.copy.target_id}", report
     return f"would restore {subject}", report
+
+
+async def _restore_with_retries(
+    bucket: ObjectStore, choice: BucketChoice, destination: Destination, options: RestoreOptions
+) -> Report:
+    """Restore, and plan again if a running source deletes planned objects. Each attempt keeps the earlier copies."""
+    for _ in range(_MAX_ATTEMPTS - 1):
+        try:
+            return await _restore(bucket, choice, destination, options)
+        except SourceChangedError as error:
+            click.echo(f"{error}; planning again", err=True)
+    return await _restore(bucket, choice, destination, options)
 
 
 async def _restore(

@@ -58,6 +58,9 @@ class Remote:
         self._answers.append(answer)
         return await answer
 
+    async def read_with_aborts(self, offset: int, max_bytes: int) -> tuple[bytes, list[AbortedTransaction]]:
+        return await self.read(offset, max_bytes), await self.aborted_transactions(offset)
+
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         return self.aborted
 

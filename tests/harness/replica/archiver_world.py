@@ -23,6 +23,7 @@ from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
+from strandline_broker.tiering.merging.transfers import MergeTransfers
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_cluster.model import ReplicaRef
 from strandline_tiered.formats.keys import PartitionKeys
@@ -55,6 +56,10 @@ class World:
             max_uploads=2,
             bytes_per_second=0,
         )
+        self.may_merge = False
+        self.merges = MergeTransfers(
+            self.uploader, executor=Inline(), clock=LoopClock(), is_enabled=lambda: self.may_merge
+        )
 
     def new_id(self) -> UUID:
         return UUID(int=self.rng.getrandbits(128), version=4)
@@ -73,6 +78,7 @@ class World:
             keys,
             bucket=BucketEffects(self.store, keys, partition.leader_epoch, self.new_id),
             uploader=self.uploader,
+            merges=self.merges,
             reader=self.reader,
             clock=LoopClock(),
             loop=asyncio.get_running_loop(),

@@ -30,12 +30,13 @@ def write(
     producer: tuple[int, int, int] = (-1, -1, -1),
     *,
     key: bytes = b"k",
+    timestamp: int = NOW_MS,
 ) -> int:
     """Append a batch and return its base offset. With a `producer` (id, epoch, sequence), the batch is transactional."""
     producer_id, epoch, sequence = producer
     transactional = producer_id >= 0
     batch = build_batch(
-        [Record(key=key, value=value, timestamp=NOW_MS) for value in values],
+        [Record(key=key, value=value, timestamp=timestamp) for value in values],
         producer_id=producer_id,
         producer_epoch=epoch,
         base_sequence=sequence,

@@ -49,7 +49,7 @@ from tests.simulation.combined.upload_pauses import UploadPauses
 from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import patched
 from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
-from tests.simulation.tiering_schedule import tiering_settings
+from tests.simulation.tiering_schedule import EAGER_MERGES_SHARE, tiering_settings
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
@@ -145,6 +145,7 @@ def draw_combined(
         settings=draft.settings,
         duration_s=DURATION_S,
         tiering=True,
+        eager_merges=rng.random() < EAGER_MERGES_SHARE,
         machines=draft.machines,
         transactions=draft.transactions,
         constants=draft.constants,

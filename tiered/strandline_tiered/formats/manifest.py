@@ -325,12 +325,12 @@ class Replaced:
 
 @dataclass(frozen=True, slots=True)
 class Mended:
-    """A repair has stored `parts` in place of the part `old`, whose object is missing or damaged.
+    """A repair or a merge has stored `parts` in place of the adjacent parts `old`.
 
     The new parts hold the same records, but may omit those below the log start.
     """
 
-    old: Part
+    old: tuple[Part, ...]
     parts: tuple[Part, ...]
 
 
@@ -458,15 +458,23 @@ def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
 
 def _mended(manifest: Manifest, event: Mended) -> Manifest:
     old, new = event.old, event.parts
-    index = manifest.parts.index(old)
+    if not has_parts(manifest, old):
+        raise ValueError(f"{manifest.name} lacks some of the {len(old)} parts from {old[0].name} on")
     # The new parts may omit the records below the log start.
-    latest_start = max(old.start_offset, manifest.log_start)
-    if not old.start_offset <= new[0].start_offset <= latest_start:
-        raise ValueError(f"{new[0].name} does not begin where {old.name} does")
-    if new[-1].end_offset != old.end_offset:
-        raise ValueError(f"{new[-1].name} does not end where {old.name} does")
+    latest_start = max(old[0].start_offset, manifest.log_start)
+    if not old[0].start_offset <= new[0].start_offset <= latest_start:
+        raise ValueError(f"{new[0].name} does not begin where {old[0].name} does")
+    if new[-1].end_offset != old[-1].end_offset:
+        raise ValueError(f"{new[-1].name} does not end where {old[-1].name} does")
     check_sequence(new, manifest.log_start)
-    return replace(manifest, parts=(*manifest.parts[:index], *new, *manifest.parts[index + 1 :]))
+    index = _position_of(manifest, old[0].start_offset)
+    return replace(manifest, parts=(*manifest.parts[:index], *new, *manifest.parts[index + len(old) :]))
+
+
+def has_parts(manifest: Manifest, parts: tuple[Part, ...]) -> bool:
+    """Return whether the manifest lists exactly these parts in a row."""
+    index = _position_of(manifest, parts[0].start_offset)
+    return manifest.parts[index : index + len(parts)] == parts
 
 
 def parts_above(manifest: Manifest, offset: int) -> tuple[Part, ...]:

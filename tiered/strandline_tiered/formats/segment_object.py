@@ -179,6 +179,16 @@ def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObje
     return SegmentObject(log, (*sections, _footer(info, log.size, sections)))
 
 
+def encode_indexes(
+    base_offset: int, offset_entries: Sequence[tuple[int, int]], time_entries: Sequence[tuple[int, int]]
+) -> tuple[bytes, bytes]:
+    """Return the offset index and the time index with these entries. This is the inverse of `Tail.index_entries`."""
+    return (
+        b"".join(_OFFSET_ENTRY.pack(offset - base_offset, position) for offset, position in offset_entries),
+        b"".join(_TIME_ENTRY.pack(timestamp, offset - base_offset) for timestamp, offset in time_entries),
+    )
+
+
 def indexes_of(
     offset_index: bytes, time_index: bytes, offsets: range, positions: range
 ) -> tuple[bytes, bytes]:

@@ -68,6 +68,7 @@ from strandline_tiered.formats.manifest import (
     Uploaded,
     apply,
     empty_manifest,
+    has_parts,
     parts_above,
     removable,
     spillable,
@@ -254,8 +255,8 @@ class ArchiverState:
     deleting: tuple[Name, ...] = ()
     """The objects of the delete request in progress."""
 
-    repairing: Part | None = None
-    """The part whose unusable objects are being replaced."""
+    repairing: tuple[Part, ...] = ()
+    """The parts whose objects a repair or a merge is replacing."""
     is_final_copy: bool = False
     """The topic is no longer compacted, and the rewrite in progress began after that change. See `_record_policy`."""
     problem: str = ""
@@ -435,7 +436,7 @@ def _handle_stopped(state: ArchiverState, event: Event, context: Context) -> Ste
 def _handle_damage(
     state: ArchiverState, event: RepairDue | Repaired | MetadataLost, context: Context
 ) -> Step:
-    """Handle the events about missing or damaged objects. They are ignored unless the leader has a draft and may write."""
+    """Handle the events about repairs and merges. They are ignored unless the leader has a draft and may write."""
     if state.draft is None or not state.may_write:
         return state, ()
     match event:
@@ -444,26 +445,43 @@ def _handle_damage(
         # The newest manifest is lost. The draft has its content, so write the draft again under a new name.
         case MetadataLost():
             return replace(state, is_dirty=True), ()
-        case RepairDue(part):
-            # Repairs run one at a time. They also wait for a spill, because its page may contain the damaged entry.
-            if state.repairing is not None or state.is_spilling or part not in state.draft.parts:
+        case RepairDue(parts, is_merge):
+            repair = Repair(parts, is_merge)
+            # Repairs run one at a time. They also wait for a spill, because its page may contain one of the entries.
+            if state.repairing or state.is_spilling or not _fits_draft(state, repair):
                 return state, ()
-            return replace(state, repairing=part), (Repair(part),)
-        case Repaired(Repair(old), parts, obsolete):
-            state = replace(state, repairing=None)
-            assert state.draft is not None
-            if old not in state.draft.parts:
-                # Retention or a rewrite has removed the part. A scrub collects the new objects.
-                return state, ()
-            state = replace(
-                state,
-                draft=apply(state.draft, Mended(old, parts)),
-                is_dirty=True,
-                # If the repaired part is the page that retention was reading, that read is no longer needed.
-                is_unspilling=state.is_unspilling and old != state.draft.parts[0],
-                problem="",
-            )
-            return _remove_expired_entries(_with_garbage(state, obsolete, context.rules), context), ()
+            return replace(state, repairing=parts), (repair,)
+        case Repaired():
+            return _finish_repair(state, event, context), ()
+
+
+def _fits_draft(state: ArchiverState, repair: Repair) -> bool:
+    """Whether the result of a repair or merge could enter the draft now."""
+    assert state.draft is not None
+    # A rewrite must start at a boundary between parts, which a merge could remove.
+    if repair.is_merge and (state.draft.compacted or state.rewrite is not None):
+        return False
+    return has_parts(state.draft, repair.parts)
+
+
+def _finish_repair(state: ArchiverState, event: Repaired, context: Context) -> ArchiverState:
+    """Put the new parts into the draft, and record the objects that they replace as garbage."""
+    draft, repair = state.draft, event.effect
+    assert draft is not None
+    state = replace(state, repairing=())
+    if not _fits_draft(state, repair):
+        # Retention or a rewrite has intervened. A scrub collects the new objects.
+        return state
+    # If the old part is the page that retention was reading, that read is no longer needed.
+    is_unspilling = state.is_unspilling and repair.parts[0] != draft.parts[0]
+    state = replace(
+        state,
+        draft=apply(draft, Mended(repair.parts, event.parts)),
+        is_dirty=True,
+        is_unspilling=is_unspilling,
+        problem=state.problem if is_unspilling else "",
+    )
+    return _remove_expired_entries(_with_garbage(state, event.obsolete, context.rules), context)
 
 
 def _handle_failure(state: ArchiverState, effect: Effect) -> Step:
@@ -482,7 +500,7 @@ def _handle_failure(state: ArchiverState, effect: Effect) -> Step:
         case PutManifest(manifest) if manifest == state.writing:
             return replace(state, writing=None, is_dirty=True), ()
         case Repair():
-            return replace(state, repairing=None), ()
+            return replace(state, repairing=()), ()
         case CheckSuccessor():
             return replace(state, confirming=None), ()
         case PutPage():
@@ -940,7 +958,7 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     if draft.parts and draft.parts[0].start_offset < draft.log_start:
         state, effects = _begin_unspill(state)
     # A new page could contain the offset at which the rewrite starts.
-    if state.is_spilling or state.rewrite is not None or state.repairing is not None:
+    if state.is_spilling or state.rewrite is not None or state.repairing:
         return state, effects
     entries = spillable(draft, context.tail_entries, context.page_entries)
     if not entries:

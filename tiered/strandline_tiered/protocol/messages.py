@@ -120,9 +120,10 @@ class UploadRange:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """Store new objects for those of a part that are missing or damaged."""
+    """Store new objects with the records of adjacent parts. See `RepairDue`."""
 
-    part: Part
+    parts: tuple[Part, ...]
+    is_merge: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,17 +241,19 @@ class RewriteDue:
 
 @dataclass(frozen=True, slots=True)
 class RepairDue:
-    """A part of the draft is missing or damaged. If the part is a page, the damage may be in a segment that it lists.
+    """Adjacent parts of the draft need new objects. For a page, that may concern only some segments that it lists.
 
+    The old objects are missing or damaged or, if `is_merge`, so small that fewer objects should replace them.
     The protocol ignores this event while it cannot start a repair, so the caller must repeat the event.
     """
 
-    part: Part
+    parts: tuple[Part, ...]
+    is_merge: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Repaired:
-    """A repair has stored `parts`, which hold the records of the damaged part.
+    """A repair has stored `parts`, which hold the records of the effect's parts.
 
     `obsolete` names the old objects that the new parts no longer reference, and that can therefore be deleted later.
     """

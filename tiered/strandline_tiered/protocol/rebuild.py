@@ -4,7 +4,7 @@ The records are still in the bucket when only their list is lost. Every segment 
 footer has everything that a manifest entry needs. A leader can therefore list the objects and chain them together by
 offset. Two kinds of object complicate this:
 
-- Retries, repairs and leader changes leave objects that overlap, so the rebuild must choose among them.
+- Retries, repairs, merges and leader changes leave objects that overlap, so the rebuild must choose among them.
 - An unclean election may have replaced the records of an object. The leader's epoch history identifies such objects,
   and they are never used.
 
@@ -36,12 +36,6 @@ from strandline_tiered.formats.segment_object import FOOTER_BYTES, parse_footer
 from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, put_verified
 
-_EARLIER_OBJECTS = 8
-"""How many of the objects that begin at or below the first wanted offset are examined.
-
-Normally the last of them contains that offset, but retries leave a few duplicates.
-"""
-
 
 async def find_entries(
     store: ObjectStore, keys: PartitionKeys, records: range, epochs: History, excluded: Collection[Name] = ()
@@ -56,10 +50,9 @@ async def find_entries(
         listed_name = keys.parse(info.key)
         if isinstance(listed_name, SegmentName) and listed_name not in excluded:
             sizes[listed_name] = info.size
-    names = sorted(sizes)
-    earlier_count = sum(name.base_offset <= records.start for name in names)
-    # The objects whose footers are not read yet, by base offset.
-    unexamined = deque(names[max(earlier_count - _EARLIER_OBJECTS, 0) :])
+    # The objects whose footers are not read yet, by base offset. Even those far below the start are examined. A merged
+    # object can begin before any number of its inputs, and must be preferred because their deletion may be in flight.
+    unexamined = deque(sorted(sizes))
     entries: list[Entry] = []
     # `cursor` is the first offset that `entries` lacks, and `candidates` are the usable objects that contain it.
     candidates: list[Entry] = []

@@ -128,6 +128,15 @@ async def check_deeply(
     return entry.object_bytes
 
 
+def check_content(keys: PartitionKeys, entry: Entry, content: bytes) -> Tail:
+    """Verify an object in memory against its entry and its checksums, and return its tail. Raises FormatError."""
+    _expect_size(entry, len(content))
+    tail = parse_tail(content, entry.object_bytes)
+    _expect_footer(entry, keys, tail.footer)
+    tail.check(0, memoryview(content)[: entry.log_bytes])
+    return tail
+
+
 def _expect_size(entry: Entry, size: int) -> None:
     if size < entry.object_bytes:
         raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the partition manifest")

@@ -90,6 +90,8 @@ class _CheckResult:
 
     skip: Collection[Name] = ()
     """The pages and segments to leave out, because the check of another manifest covers them."""
+    intact: set[Entry] = field(default_factory=set)
+    """The entries that have passed, including those of the manifests that this one has replaced during the check."""
     findings: list[Finding] = field(default_factory=list)
     referenced: set[Name] = field(default_factory=set)
     """The pages and segments that the check reached from the manifest."""
@@ -281,7 +283,8 @@ class Verifier:
         """Check the manifest `name`. If it has findings and the leader has replaced it, check its successor instead."""
         result = _CheckResult()
         for _ in range(_ATTEMPTS):
-            result = await self._check_manifest(keys, name)
+            # Only new objects are read again. Otherwise a leader that merges objects could overtake every attempt.
+            result = await self._check_manifest(keys, name, intact=result.intact)
             if not result.findings:
                 break
             newest_name = await newest_manifest(self._store, keys)
@@ -291,9 +294,14 @@ class Verifier:
         return result
 
     async def _check_manifest(
-        self, keys: PartitionKeys, name: ManifestName, *, skip: Collection[Name] = ()
+        self,
+        keys: PartitionKeys,
+        name: ManifestName,
+        *,
+        skip: Collection[Name] = (),
+        intact: Collection[Entry] = (),
     ) -> _CheckResult:
-        result = _CheckResult(skip=skip)
+        result = _CheckResult(skip=skip, intact=set(intact))
         key = keys.key(name)
         try:
             manifest = await read_manifest(self._store, keys, name)
@@ -347,6 +355,8 @@ class Verifier:
 
     async def _check_entry(self, keys: PartitionKeys, entry: Entry, result: _CheckResult) -> None:
         result.segments += 1
+        if entry in result.intact:
+            return
         lost = f"offsets {entry.start_offset} to {entry.end_offset - 1} cannot be read"
         try:
             if self._log_check is None:
@@ -361,6 +371,8 @@ class Verifier:
             result.damage(entry.key(keys), f"damaged segment, {lost} completely: {error}")
         except NoSuchObject:
             result.damage(entry.key(keys), f"missing segment, {lost}")
+        else:
+            result.intact.add(entry)
 
     async def _check_offsets(self, listing: PartitionListing) -> None:
         for name in listing.sizes:

@@ -83,22 +83,23 @@ async def derive(store: ObjectStore, key: str, derivation: Derivation) -> Derive
     info = tail.footer.info
     companions = tail.companions
     log_bytes = source.log_bytes
-    if source.end_offset > cut.end_offset:
-        # The cut lies within the object, so its log and its indexes are truncated.
-        log_bytes, scanned_ms = await _find_cut(store, key, tail, cut.end_offset)
+    end_offset = min(source.end_offset, cut.end_offset)
+    if info.end_offset > end_offset:
+        # The cut or the end of the entry lies within the object, so its log and its indexes are truncated.
+        log_bytes, scanned_ms = await _find_cut(store, key, tail, end_offset)
         if log_bytes <= source.start_position:
-            raise FormatError(f"{key} has no batch below offset {cut.end_offset}")
-        offset_index, time_index, indexed_ms = indexes_below(companions, cut.end_offset - info.base_offset)
-        info = info._replace(end_offset=cut.end_offset, max_timestamp=max(scanned_ms, indexed_ms))
+            raise FormatError(f"{key} has no batch below offset {end_offset}")
+        offset_index, time_index, indexed_ms = indexes_below(companions, end_offset - info.base_offset)
+        info = info._replace(end_offset=end_offset, max_timestamp=max(scanned_ms, indexed_ms))
         companions = companions._replace(
             offset_index=offset_index,
             time_index=time_index,
-            epochs=tuple(epoch for epoch in companions.epochs if epoch.start_offset < cut.end_offset),
+            epochs=tuple(epoch for epoch in companions.epochs if epoch.start_offset < end_offset),
         )
     if info.end_offset == cut.end_offset:
         # This is the last object of the restored log. Its producer snapshot must describe the state at the cut.
         companions = companions._replace(
-            producers=_producer_snapshot(cut.open_transactions, info.max_timestamp)
+            producers=producer_snapshot(cut.open_transactions, info.max_timestamp)
         )
     aborted = _aborted_index(companions.aborted_transactions, info.end_offset, cut)
     companions = companions._replace(aborted_transactions=aborted)
@@ -148,7 +149,11 @@ def _aborted_index(stored: bytes, object_end: int, cut: Cut) -> bytes:
     The new leader writes the markers of the open transactions from the cut on, oldest first.
     """
     stored_aborts = [_Abort(*fields) for fields in _ABORTED.iter_unpack(stored)]
-    aborts = [abort for abort in stored_aborts if abort.marker_offset < cut.end_offset]
+    aborts = [
+        abort
+        for abort in stored_aborts
+        if abort.first_offset < object_end and abort.marker_offset < cut.end_offset
+    ]
     transactions = cut.open_transactions
     for number, transaction in enumerate(transactions):
         if transaction.first_offset >= object_end:
@@ -163,7 +168,7 @@ def _aborted_index(stored: bytes, object_end: int, cut: Cut) -> bytes:
     return b"".join(_ABORTED.pack(*abort) for abort in aborts)
 
 
-def _producer_snapshot(transactions: Sequence[OpenTransaction], timestamp: int) -> bytes:
+def producer_snapshot(transactions: Sequence[OpenTransaction], timestamp: int) -> bytes:
     """Return a snapshot with only these producers. The others are unknown, so any sequence is accepted from them."""
     body = len(transactions).to_bytes(4) + b"".join(
         _PRODUCER.pack(producer_id, epoch, -1, -1, 0, timestamp, -1, first_offset)

@@ -1,0 +1,210 @@
+"""Builds one segment object from the contents of several adjacent ones. This module does no I/O.
+
+The inputs may be the only copies of their records, and are deleted after the merge. Every reader must therefore get the
+same results from the new object:
+
+| part of the new object | source |
+|---|---|
+| record batches | those within each input's entry, unchanged |
+| offset index and time index | built from these batches |
+| aborted transactions | for each transaction, the last input that it overlaps |
+| leader epochs and producer snapshot | the last input |
+| time in the name | the newest time of any input |
+
+`parse_input` and `MergedObject.build` examine every batch, so a broker calls them in a thread.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.log.record_times import newest_record_ms
+from strandline_broker.log.transactions import decode_aborted, encode_aborted
+from strandline_broker.seams.threads import sharing_gil
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.wire.batch import NO_TIMESTAMP, iter_batches
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.segment_object import SegmentInfo, build, encode_indexes
+from strandline_tiered.reading.segment_check import check_content
+from strandline_tiered.stores.object_store import PartsSource, pieces
+
+if TYPE_CHECKING:
+    from uuid import UUID
+
+    from strandline_broker.log.fragmentation import Windows
+    from strandline_broker.log.transactions import AbortedTransaction
+    from strandline_broker.wire.batch import BatchHeader
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.segment_object import Companions
+
+_CHECKED_BYTES: Final = 1024
+"""A log is verified in steps of this size, so that the thread can release the GIL in between."""
+
+
+@dataclass(frozen=True, slots=True)
+class MergeInput:
+    """The verified content of one entry."""
+
+    entry: Entry
+    batches: bytes
+    first_header: BatchHeader
+    last_header: BatchHeader
+    aborted: tuple[AbortedTransaction, ...]
+    companions: Companions
+    newest_ms: int
+    """The time from which retention measures the age of the records."""
+    has_unknown_time: bool
+    """Whether some record has no time. The caller must then raise `newest_ms` to the time of the object's upload."""
+
+    def aborted_across(self, offset: int) -> set[tuple[int, int]]:
+        """Return the producer id and first offset of each aborted transaction that is open just before `offset`."""
+        return {
+            (transaction.producer_id, transaction.first_offset)
+            for transaction in self.aborted
+            if transaction.first_offset < offset <= transaction.last_offset
+        }
+
+
+def parse_input(keys: PartitionKeys, entry: Entry, content: bytes) -> MergeInput | None:
+    """Verify a whole object and return what its entry covers, or None if that cannot be merged. Raises FormatError."""
+    tail = check_content(keys, entry, content)
+    if tail.footer.info.end_offset != entry.end_offset:
+        return None  # the producer snapshot belongs to a later offset
+    log = memoryview(content)[: entry.log_bytes]
+    _check_batches(BatchCheck(entry), log)
+    try:
+        aborted = tuple(decode_aborted(tail.aborted_transactions))
+    except DecodeError as error:
+        raise FormatError(str(error)) from error
+    # `start_position` may precede the entry's first batch, so the batches are selected by their offsets.
+    selected = [
+        (position, header)
+        for position, header in sharing_gil(iter_batches(log, entry.start_position))
+        if header.last_offset >= entry.start_offset
+    ]
+    if not selected:
+        return None
+    first_position, first_header = selected[0]
+    _, last_header = selected[-1]
+    batches = bytes(log[first_position:])
+    named_ms = entry.name.newest_ms
+    times_ms = _hidden_times_ms(batches) if named_ms is None else [named_ms]
+    return MergeInput(
+        entry,
+        batches,
+        first_header,
+        last_header,
+        aborted,
+        tail.companions,
+        newest_ms=max(0, entry.max_timestamp, *times_ms),
+        has_unknown_time=any(time_ms < 0 for time_ms in times_ms),
+    )
+
+
+def _check_batches(check: BatchCheck, log: memoryview) -> None:
+    for start in sharing_gil(range(0, len(log), _CHECKED_BYTES)):
+        check.feed(log[start : start + _CHECKED_BYTES])
+    check.end()
+
+
+def _hidden_times_ms(batches: bytes) -> list[int]:
+    """Return the newest record time of each batch whose header lacks it (`log.record_times`)."""
+    return [
+        newest_record_ms(header, batches[position : position + header.size])
+        for position, header in sharing_gil(iter_batches(batches))
+        if header.lacks_max_timestamp
+    ]
+
+
+class MergedObject:
+    """Collects adjacent inputs. It keeps only the first and the last in full, because a producer snapshot can be large."""
+
+    def __init__(self, first: MergeInput) -> None:
+        self._first = self._last = first
+        self._batches: list[bytes] = []
+        self._aborted: list[AbortedTransaction] = []
+        self._newest_ms = first.newest_ms
+        self.entries: list[Entry] = []
+        """The entries that the object replaces."""
+        self.add(first)
+
+    def accepts(self, following: MergeInput, windows: Windows) -> bool:
+        """Return whether the input can be added without changing what readers get, or leaving the window."""
+        boundary = self._last.entry.end_offset
+        header = following.first_header
+        if following.entry.start_offset != boundary or header.base_offset < boundary:
+            return False
+        if header.leader_epoch < self._last.last_header.leader_epoch:
+            return False
+        # After a loss of records, two objects can disagree about a transaction. One list cannot express that.
+        if following.aborted_across(boundary) != self._last.aborted_across(boundary):
+            return False
+        return windows.number_of(following.newest_ms) <= windows.number_of(self._first.newest_ms)
+
+    def add(self, following: MergeInput) -> None:
+        """Add an input that `accepts` has approved."""
+        start = following.entry.start_offset
+        # A marker that was lost in an election is written again at another offset, which only the later input has. The
+        # old offset would make consumers skip the producer's next transactions.
+        while self._aborted and self._aborted[-1].last_offset >= start:
+            self._aborted.pop()
+        overlapping = [transaction for transaction in following.aborted if transaction.last_offset >= start]
+        self._aborted += sorted(overlapping, key=lambda transaction: transaction.last_offset)
+        self._batches.append(following.batches)
+        self._newest_ms = max(self._newest_ms, following.newest_ms)
+        self._last = following
+        self.entries.append(following.entry)
+
+    def build(
+        self, keys: PartitionKeys, leader_epoch: int, object_id: UUID, index_interval_bytes: int
+    ) -> tuple[Entry, bytes]:
+        """Return the object's entry and content, after verifying them as a reader would. Raises FormatError."""
+        log = b"".join(self._batches)
+        start, end = self.entries[0].start_offset, self.entries[-1].end_offset
+        # DeleteRecords can make an entry start within a batch.
+        base = min(start, self._first.first_header.base_offset)
+        offset_entries, time_entries = _index_entries(log, index_interval_bytes)
+        offset_index, time_index = encode_indexes(base, offset_entries, time_entries)
+        companions = self._last.companions._replace(
+            offset_index=offset_index,
+            time_index=time_index,
+            aborted_transactions=encode_aborted(self._aborted),
+        )
+        max_timestamp = max((timestamp for timestamp, _ in time_entries), default=NO_TIMESTAMP)
+        timestamps = self._first.first_header.max_timestamp, max_timestamp
+        info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
+        content = b"".join(pieces(build(info, PartsSource([log]), companions)))
+        name = SegmentName(base, leader_epoch, object_id).with_newest_ms(self._newest_ms)
+        entry = Entry(start, end, name, len(content), len(log), 0, *timestamps, bool(self._aborted))
+        check = BatchCheck(entry)
+        check.expect_indexes(check_content(keys, entry, content))
+        _check_batches(check, memoryview(content)[: len(log)])
+        return entry, content
+
+
+def _index_entries(log: bytes, interval_bytes: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+    """Return the entries of a log's offset index and time index, in the forms of `Tail.index_entries`.
+
+    As in a sealed segment, the time index has the largest timestamp up to each indexed batch, and up to the log's end.
+    """
+    offset_entries: list[tuple[int, int]] = []
+    time_entries: list[tuple[int, int]] = []
+    indexed_position = 0
+    indexed_timestamp = max_timestamp = NO_TIMESTAMP
+    offset_of_max = 0
+    for position, header in sharing_gil(iter_batches(log)):
+        if header.max_timestamp > max_timestamp:
+            max_timestamp, offset_of_max = header.max_timestamp, header.last_offset
+        is_indexed = position - indexed_position > interval_bytes
+        if is_indexed:
+            offset_entries.append((header.last_offset, position))
+            indexed_position = position
+        is_last = position + header.size == len(log)
+        if (is_indexed or is_last) and max_timestamp > indexed_timestamp:
+            time_entries.append((max_timestamp, offset_of_max))
+            indexed_timestamp = max_timestamp
+    return offset_entries, time_entries

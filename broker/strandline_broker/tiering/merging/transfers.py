@@ -1,0 +1,90 @@
+"""Reads the inputs of merges and stores their results, within limits that all partitions of a broker share.
+
+Merges only save costs, so they must not delay the uploads that protect new records. They have their own slots and their
+own thread, and use the uploads' bandwidth in small portions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.tiering.merging.joining import parse_input
+from strandline_broker.tiering.uploader import Pace
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.stores.object_store import CorruptResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from concurrent.futures import Executor
+
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.bucket_log import BucketLog
+    from strandline_broker.tiering.merging.joining import MergedObject, MergeInput
+    from strandline_broker.tiering.uploader import SegmentUploader
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.manifest import Entry
+
+MERGES_AT_ONCE: Final = 2
+INPUTS_PER_S: Final = 50
+_PORTION_BYTES: Final = 64 << 10
+"""A merge reserves this much bandwidth at a time, so that an upload never waits for a whole merged object."""
+
+
+class MergeTransfers:
+    """The slots, the pace and the counters of one broker's merges."""
+
+    def __init__(
+        self, uploader: SegmentUploader, *, executor: Executor, clock: Clock, is_enabled: Callable[[], bool]
+    ) -> None:
+        self._uploader = uploader
+        self._input_pace = Pace(INPUTS_PER_S, clock)
+        self.executor = executor
+        self.is_enabled = is_enabled
+        """Returns whether the cluster's format version permits merges."""
+        self.slots = asyncio.Semaphore(MERGES_AT_ONCE)
+        # For metrics.
+        self.stored_objects = 0
+        self.merged_inputs = 0
+
+    async def read(self, remote: BucketLog, keys: PartitionKeys, entry: Entry) -> MergeInput | None:
+        """Return an entry's content, or None if it cannot be merged. Raises FormatError, ObjectStoreError, RemoteError."""
+        try:
+            merge_input = await self._download(keys, entry)
+        except FormatError:
+            # The response may have been damaged in transit.
+            merge_input = await self._download(keys, entry)
+        if merge_input is None or not merge_input.has_unknown_time:
+            return merge_input
+        written_ms = await remote.times.written_ms(remote, entry)
+        return replace(merge_input, newest_ms=max(merge_input.newest_ms, written_ms))
+
+    async def _download(self, keys: PartitionKeys, entry: Entry) -> MergeInput | None:
+        await self._input_pace.take(1)
+        content = await self._get(keys, entry)
+        return await asyncio.get_running_loop().run_in_executor(
+            self.executor, parse_input, keys, entry, content
+        )
+
+    async def _get(self, keys: PartitionKeys, entry: Entry) -> bytes:
+        # The extra byte reveals an object that is too long.
+        return await self._uploader.store.get(entry.key(keys), 0, entry.object_bytes + 1)
+
+    async def store(
+        self, merged: MergedObject, keys: PartitionKeys, leader_epoch: int, index_interval_bytes: int
+    ) -> Entry:
+        """Store an object under a new name, and return its entry. Raises FormatError, ObjectStoreError."""
+        uploader = self._uploader
+        entry, content = await asyncio.get_running_loop().run_in_executor(
+            self.executor, merged.build, keys, leader_epoch, uploader.new_id(), index_interval_bytes
+        )
+        for start in range(0, len(content), _PORTION_BYTES):
+            await uploader.pace.take(min(_PORTION_BYTES, len(content) - start))
+        await uploader.store.put(entry.key(keys), (content,))
+        # The store's checksum is not enough. The replicas may have deleted these records, so no last check follows.
+        if await self._get(keys, entry) != content:
+            raise CorruptResponse(f"put {entry.key(keys)}: the stored object is damaged")
+        self.stored_objects += 1
+        self.merged_inputs += len(merged.entries)
+        return entry
