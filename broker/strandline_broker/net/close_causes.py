@@ -115,6 +115,7 @@ CLOSE_CAUSES: Final[Mapping[CloseReason, CloseCause]] = {
     CloseReason.TOO_LARGE: _NO_FAILURE,
     CloseReason.MALFORMED: _NO_FAILURE,
     CloseReason.HTTP_ON_PLAIN: _NO_FAILURE,
+    CloseReason.OTHER_ON_TLS: _NO_FAILURE,
     CloseReason.SESSION_EXPIRED: _NO_FAILURE,
     CloseReason.SLOW_FRAME: _NO_FAILURE,
     CloseReason.SLOW_READER: _NO_FAILURE,

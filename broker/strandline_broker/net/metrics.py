@@ -33,6 +33,7 @@ class CloseReason(StrEnum):
     HTTP_ON_PLAIN = "http_on_plain"  # an HTTP client on a listener that serves no HTTP
     HTTP_ANSWERED = "http_answered"  # an HTTP request for a token was served, which ends its connection
     PLAIN_ON_TLS = "plain_on_tls"  # a client without TLS on a TLS listener
+    OTHER_ON_TLS = "other_on_tls"  # neither TLS nor Kafka on a TLS listener, such as an HTTP probe
     TLS_FAILED = "tls_failed"
     TLS_TIMEOUT = "tls_timeout"
     UNAUTHENTICATED = "unauthenticated"  # a request that only authenticated clients may send

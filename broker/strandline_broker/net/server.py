@@ -377,8 +377,11 @@ class Server:
                 # The client does not use TLS, which this listener allows. Its first byte was only peeked at, so the raw
                 # stream still has the whole request.
                 self._serve(entry, Connection(self._hub, raw, replace(listener, tls=False)))
-            else:
+            elif stream.is_plain_kafka:
                 self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
+            else:
+                text = "a client that uses neither TLS nor Kafka's protocol, such as an HTTP probe"
+                self._reject(listener, stream, CloseReason.OTHER_ON_TLS, text)
 
         start_deadlines()
         try:

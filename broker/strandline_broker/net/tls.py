@@ -217,6 +217,7 @@ class TlsStream(Stream):
         "_unsent_ciphertext",
         "_writer",
         "has_received",
+        "is_plain_kafka",
     )
 
     def __init__(
@@ -259,6 +260,8 @@ class TlsStream(Stream):
         self._closed = False
         self.has_received = False
         """On the server side, whether the client has sent a byte."""
+        self.is_plain_kafka = False
+        """On the server side, whether that byte could start a Kafka request without TLS."""
 
     @property
     def peer(self) -> Address:
@@ -386,6 +389,8 @@ class TlsStream(Stream):
             first = self._raw.peek()
             self.has_received = bool(first)
             if first and not is_tls(first[0]):
+                # A Kafka client starts with the size of a small request, whose highest byte is zero.
+                self.is_plain_kafka = first[0] == 0
                 raise NotTlsError(
                     "a client without TLS on a TLS listener: check security.protocol of the client"
                 )

@@ -243,6 +243,19 @@ def test_client_certificates_give_the_principal(authority: Authority, tmp_path: 
     run(scenario)
 
 
+@pytest.mark.parametrize("greeting", [b"GET /metrics HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n", b"\r\n"])
+def test_a_probe_on_a_tls_listener_is_no_failing_client(config: TlsConfig, greeting: bytes) -> None:
+    async def scenario() -> None:
+        async with serving(tls=config) as here:
+            probe = await here.client()
+            await probe.send(greeting)
+            assert await probe.ended()
+            assert here.server.metrics.closed[CloseReason.OTHER_ON_TLS] == 1
+            assert not here.server.outcomes.failures
+
+    run(scenario)
+
+
 def test_a_plain_client_on_a_tls_listener_gets_a_clear_reason(
     authority: Authority, config: TlsConfig, caplog: pytest.LogCaptureFixture
 ) -> None:
