@@ -12,7 +12,8 @@ through all its steps:
   now.
 - `observed` holds the existing objects by kind and name. Each write updates it, so later steps see the result.
 
-Every pass first reads the objects and renews certificates. It then continues in one of three ways:
+Every pass first reads the objects, makes sure that the bootstrap Services have endpoints, and renews certificates. It then
+continues in one of three ways:
 
     method          when                                   what it does
     _paused_pass    the Cluster has the pause annotation   only what brokers need in order to run
@@ -112,9 +113,17 @@ from strandline_operator.kubernetes.objects import (
 from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pod_progress import waiting_since
-from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
+from strandline_operator.kubernetes.pods import (
+    PodWatcher,
+    broker_id_of,
+    is_ready,
+    never_ran,
+    only_unready_brokers_run,
+    waiting_reason,
+)
 from strandline_operator.kubernetes.restore_pod import restore_children
 from strandline_operator.kubernetes.revisions import mounted_secrets, removal_of_config_maps
+from strandline_operator.kubernetes.services import is_bootstrap
 
 logger = logging.getLogger(__name__)
 
@@ -332,6 +341,7 @@ class ResourceLoop:
         if cluster.meta.deletion_timestamp is not None and not self._serves_deleted:
             return RESYNC_S
         observed = await self._observe(cluster.uid)
+        await self._keep_bootstrap_endpoints(observed, cluster.uid)
         state = await self._read_state()
         if state is None:
             # The controller has yet to create the ClusterState. If brokers got their volume claims first, it would find
@@ -451,6 +461,27 @@ class ResourceLoop:
             unapplied="spec.pod" if template.rejected else unapplied,
             routes=route_obstacle,
         )
+
+    async def _keep_bootstrap_endpoints(self, observed: dict[Key, Object], owner_uid: str) -> None:
+        """Make the bootstrap Services publish unready pods, but only while no pod is ready.
+
+        A broker that is missing from one ISR is unready, although it serves clients. A single leader that its followers
+        cannot reach thus makes all pods unready. The field is patched by itself, so that it also changes while the spec
+        is paused or rejected.
+        """
+        publishes_unready = only_unready_brokers_run(self.pods.pods.values())
+        for name, service in _services_by_name(observed).items():
+            if not is_owned(service, owner_uid) or not is_bootstrap(service):
+                continue
+            if service["spec"].get("publishNotReadyAddresses", False) == publishes_unready:
+                continue
+            logger.info(
+                "Service %s/%s: publishNotReadyAddresses=%s", self._namespace, name, publishes_unready
+            )
+            patch = {"spec": {"publishNotReadyAddresses": publishes_unready}}
+            change = self._client.merge("Service", self._namespace, name, patch)
+            stored = await self._attempt(f"Service {name}", change, default=service)
+            observed["Service", name] = {**stored, "kind": "Service"}
 
     async def _issue_certificates(self, blueprint: Blueprint, observed: dict[Key, Object]) -> None:
         """Issue and renew certificates, check for expiring CAs, and keep both results for `_report_status`.

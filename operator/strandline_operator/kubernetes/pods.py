@@ -21,7 +21,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.kubernetes_api import ApiRejection
@@ -77,6 +77,12 @@ def is_ready(pod: Object) -> bool:
     return any(
         condition.get("type") == "Ready" and condition.get("status") == "True" for condition in conditions
     )
+
+
+def only_unready_brokers_run(pods: Iterable[Object]) -> bool:
+    """Return whether some broker has passed its startup probe, but no broker's pod is ready."""
+    brokers = [pod for pod in pods if broker_id_of(pod) is not None]
+    return any(broker_status(pod).get("started") for pod in brokers) and not any(map(is_ready, brokers))
 
 
 def only_sidecar_is_unready(pod: Object) -> bool:

@@ -10,6 +10,8 @@ there, and then connects to particular brokers. Both steps need Services:
 | external bootstrap | one per external listener | leads clients outside Kubernetes to any ready broker |
 | broker | one per external listener and broker | leads clients outside Kubernetes to one broker |
 
+While no broker is ready, `ResourceLoop` makes the bootstrap Services lead to unready brokers.
+
 A TLSRoute listener also has one route for each of its Services. The gateway selects the route by the server name in the
 client's TLS handshake (SNI) and passes the encrypted connection through, so all brokers share one address and port.
 
@@ -69,6 +71,12 @@ def tls_routes(blueprint: Blueprint) -> Iterator[Object]:
                 "rules": [{"backendRefs": [{"name": name, "port": listener.port}]}],
             }
             yield blueprint.object(GATEWAY_API_VERSION, TLS_ROUTE, name, spec=spec)
+
+
+def is_bootstrap(service: Object) -> bool:
+    """Return whether one of a Cluster's Services leads to any broker, from inside or outside Kubernetes."""
+    spec = service["spec"]
+    return spec.get("clusterIP") != "None" and POD_NAME_LABEL not in (spec.get("selector") or {})
 
 
 def has_external_name(blueprint: Blueprint, service: Object) -> bool:
