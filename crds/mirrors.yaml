@@ -218,9 +218,10 @@ spec:
             status:
               description: The progress. The fields topics, lag and lagSeconds are unset while the copier does not report.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 phase:

@@ -263,9 +263,10 @@ spec:
               description: >-
                 The progress. The fields lag, rows, errorRows and lastCommitTime are unset while the writer does not report.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 phase:

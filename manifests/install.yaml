@@ -2387,9 +2387,10 @@ spec:
             status:
               description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 replicas:
@@ -3190,9 +3191,10 @@ spec:
             status:
               description: The progress. The fields topics, lag and lagSeconds are unset while the copier does not report.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 phase:
@@ -3821,6 +3823,7 @@ spec:
             status:
               description: The plan and its progress.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 phase:
                   description: Planned, Running, Done, Cancelled or Refused.
@@ -3829,7 +3832,7 @@ spec:
                   description: Progress, or the reason for waiting.
                   type: string
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 startTime:
@@ -4250,9 +4253,10 @@ spec:
               description: >-
                 The progress. The fields lag, rows, errorRows and lastCommitTime are unset while the writer does not report.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 phase:
@@ -5130,9 +5134,10 @@ spec:
             status:
               description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 topicName:
@@ -5665,9 +5670,10 @@ spec:
             status:
               description: Observed state.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 username:

@@ -114,6 +114,7 @@ spec:
             status:
               description: The plan and its progress.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 phase:
                   description: Planned, Running, Done, Cancelled or Refused.
@@ -122,7 +123,7 @@ spec:
                   description: Progress, or the reason for waiting.
                   type: string
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 startTime:

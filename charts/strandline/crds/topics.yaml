@@ -755,9 +755,10 @@ spec:
             status:
               description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 topicName:

@@ -359,9 +359,10 @@ spec:
             status:
               description: Observed state.
               type: object
+              default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
                 observedGeneration:
-                  description: Generation of spec that this status describes.
+                  description: Generation of spec that this status describes, or -1 before the first reconciliation.
                   type: integer
                   format: int64
                 username:

@@ -90,10 +90,14 @@ def topic_table(
     """Return a header row and a row for every existing or pending topic, by Kafka name."""
     listed = list(objects)
     stand_ins = retained_topics(slices, map(topic_name, listed))
-    topics = [
-        (topic_name(obj), {**obj, "status": obj.get("status") or UNSEEN}) for obj in (*listed, *stand_ins)
-    ]
+    topics = [(topic_name(obj), {**obj, "status": _status_or_unseen(obj)}) for obj in (*listed, *stand_ins)]
     return object_table(TOPIC, topics, now_ms, wide=wide)
+
+
+def _status_or_unseen(obj: Object) -> Object:
+    """Return the status, or `UNSEEN` if it is missing or is the API server's default."""
+    status = obj.get("status") or {}
+    return status if status.keys() - {"observedGeneration"} else UNSEEN
 
 
 def object_table(

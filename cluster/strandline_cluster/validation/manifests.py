@@ -191,8 +191,8 @@ def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, A
     kind = manifest["kind"]
     schema = definitions()[kind].schema
     problems += unknown_fields(manifest, schema)
-    without_status = {key: value for key, value in manifest.items() if key != "status"}
-    result: dict[str, Any] = apply_defaults(without_status, schema)
+    result: dict[str, Any] = apply_defaults(dict(manifest), schema)
+    result.pop("status", None)
     spec = result.get("spec")
     if kind == "Topic" and isinstance(spec, dict) and spec.get("replicas") is None:
         # `apply_defaults` treats an empty field (`replicas:`) as unset only if the field has a default. A Topic's

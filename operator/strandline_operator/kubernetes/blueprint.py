@@ -901,7 +901,7 @@ def _are_all_ready_with(brokers: Mapping[int, Object], staying: Iterable[int], i
 def _origin_of(stateful_set: Object, cluster: Cluster, current: Origin) -> Origin:
     """Return the StatefulSet's origin, or infer it if an older operator wrote no annotation."""
     text = (stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, "")
-    observed_generation: int = cluster.status.get("observedGeneration") or 0
+    observed_generation: int = max(0, cluster.status.get("observedGeneration") or 0)  # The default is -1.
     recorded = Origin.parse(text)
     if recorded is not None:
         return recorded

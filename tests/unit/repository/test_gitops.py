@@ -15,6 +15,7 @@ from lupa import lua51
 
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.manifests import load_path
+from strandline_cluster.validation.schema import apply_defaults, definitions
 from strandline_operator.controller.status.conditions import Problem, conditions
 
 GITOPS = Path(__file__).resolve().parents[3] / "manifests" / "gitops"
@@ -129,3 +130,11 @@ def test_an_application_has_a_folder_of_valid_manifests(folder: str) -> None:
     loaded = load_path(GITOPS / application["spec"]["source"]["path"])
     assert loaded.documents
     assert [str(problem) for problem in loaded.problems] == []
+
+
+@pytest.mark.parametrize(
+    "kind", [kind for kind, definition in definitions().items() if definition.has_status]
+)
+def test_flux_waits_for_an_object_that_no_operator_has_seen(kind: str) -> None:
+    """Without expressions, Flux takes an object for ready unless a condition or `observedGeneration` says otherwise."""
+    assert apply_defaults(NEW, definitions()[kind].schema)["status"] == {"observedGeneration": -1}
