@@ -86,6 +86,13 @@ tables:
   # `-iceberg` after its tag, as `make image-iceberg` names it. Set it if `image.digest` is set.
   image: ""
 
+flowSchema:
+  # Give the operator and the brokers their own priority level in the API server, so that other workloads cannot get them
+  # throttled. This creates a FlowSchema and a PriorityLevelConfiguration, which are cluster-scoped.
+  enabled: false
+  # The brokers' ServiceAccounts as NAMESPACE/NAME, such as [kafka/production-broker]. The name `*` matches a whole namespace.
+  brokerAccounts: []
+
 monitoring:
   # A ConfigMap with a dashboard, which Grafana's sidecar finds by its label `grafana_dashboard`.
   dashboard: true
