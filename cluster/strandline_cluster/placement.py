@@ -19,6 +19,7 @@ that it does not list.
 from __future__ import annotations
 
 import json
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -38,6 +39,9 @@ from strandline_cluster.transitions import target_of
 ANNOTATION_REPLICA_ASSIGNMENT = "strandline.io/replica-assignment"
 # Kubernetes allows 256 KiB of annotations per object.
 MAX_TEXT = 200_000
+# A broker that leads little, as after an outage, may lead this multiple of its share of a topic's new partitions. Without
+# a limit, it would get all the traffic of that topic.
+_MAX_LEADER_SKEW = 1.5
 
 
 class NotEnoughBrokers(ValueError):  # noqa: N818 - a condition's reason has the same name
@@ -280,6 +284,10 @@ def _assign_among(
         placements.append(replicas)
         placed.count(replicas)
     balance_leaders(placements, placed.leaders)
+    new_leaders = Counter(replicas[0] for replicas in placements)
+    limit = math.ceil(_MAX_LEADER_SKEW * partition_count / len(broker_ids))
+    if len(new_leaders) == 1 or any(count > limit for count in new_leaders.values()):
+        balance_leaders(placements, new_leaders)
     # Balancing changed some leaders, so choose the successors again.
     for index, replicas in enumerate(placements):
         reordered = with_successor(replicas, successions)
@@ -408,12 +416,14 @@ def with_factor(
     *,
     in_sync: Collection[int],
     load: Load,
+    topic_leaders: Counter[int] | None = None,
 ) -> tuple[int, ...]:
     """Return a partition's replicas for a new replication factor, with the preferred leader first.
 
     `brokers` are the brokers that may receive replicas. New replicas go to unused racks and nodes first, then to the
     partition's group, then to the brokers with the fewest replicas. A new replica becomes the preferred leader if that
-    improves the leader balance.
+    improves the leader balance. `topic_leaders` counts the preferred leaderships within the partition's topic, whose
+    balance takes priority over the cluster's.
 
     Out-of-sync replicas are removed first, then those on brokers that may not receive replicas, because these may be about
     to leave. After that the preferred leader is kept, and replicas that share a node or rack are removed before those on
@@ -424,12 +434,16 @@ def with_factor(
     if factor < 1:
         raise ValueError(f"the replication factor must be at least 1, not {factor}")
     if len(replicas) < factor:
-        return _with_more_replicas(replicas, factor, brokers, load)
+        return _with_more_replicas(replicas, factor, brokers, load, topic_leaders or Counter(replicas[:1]))
     return _with_fewer_replicas(replicas, factor, brokers, in_sync, load)
 
 
 def _with_more_replicas(
-    replicas: Sequence[int], factor: int, brokers: Sequence[BrokerIdentity], load: Load
+    replicas: Sequence[int],
+    factor: int,
+    brokers: Sequence[BrokerIdentity],
+    load: Load,
+    topic_leaders: Counter[int],
 ) -> tuple[int, ...]:
     domains = Domains(brokers)
     eligible = sorted(broker.broker_id for broker in brokers)
@@ -451,8 +465,12 @@ def _with_more_replicas(
         )
         result.append(best)
     added = result[len(replicas) :]
-    least_loaded = min(added, key=lambda broker_id: load.leaders[broker_id])
-    if load.leaders[least_loaded] + 1 < load.leaders[result[0]]:
+    least_loaded = min(added, key=lambda broker_id: (topic_leaders[broker_id], load.leaders[broker_id]))
+    improves_topic = topic_leaders[least_loaded] + 1 < topic_leaders[result[0]]
+    improves_cluster = load.leaders[least_loaded] + 1 < load.leaders[result[0]]
+    fair_share = topic_leaders.total() / len(brokers)
+    keeps_topic_even = topic_leaders[least_loaded] < fair_share < topic_leaders[result[0]]
+    if improves_topic or (improves_cluster and keeps_topic_even):
         result.remove(least_loaded)
         result.insert(0, least_loaded)
     return with_successor(tuple(result), load.successions)

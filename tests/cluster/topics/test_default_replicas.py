@@ -196,7 +196,26 @@ def test_a_topic_with_its_own_minimum_waits_for_that_many_brokers(tmp_path):
             await has_replicas(three, 2)
 
             await set_cluster(three, drainedBrokers=[1, 2])
-            await reports(three, CLUSTER, "ScaleDownRefused")
+            rejection = condition(await reports(three, CLUSTER, "ScaleDownRefused"), "ScaleDownRefused")
+            assert "lower min.insync.replicas of the Topic to 1" in rejection["message"]
+            await patch_spec(three.made.store, TOPIC_KIND, TOPIC, "config", {MIN_ISR: "1"})
+            await has_replicas(three, 1)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("spec", [{"replicas": 3}, {}], ids=["waits", "grows"])
+def test_a_topic_from_the_time_of_an_outage_gets_leaders_on_all_brokers(tmp_path, spec):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.stop(2)
+            await three.made.create_topic("on-the-others", partitions=30, replicas=2)
+            await apply_bare_topic(three, partitions=6, **spec)
+            await asyncio.sleep(60)
+            await three.start(2)
+            await has_replicas(three, 3)
+            await asyncio.sleep(5)
+            assert sorted(state.replicas[0] for state in states(three)) == [0, 0, 1, 1, 2, 2]
 
     run(scenario())
 
@@ -229,8 +248,11 @@ def test_an_explicit_default_rejects_a_scale_down(tmp_path):
         async with trio(tmp_path, default_replication_factor="3") as three:
             await create(three)
             await set_cluster(three, replicas=2)
-            await reports(three, CLUSTER, "ScaleDownRefused")
+            rejection = condition(await reports(three, CLUSTER, "ScaleDownRefused"), "ScaleDownRefused")
             assert len(states(three)[0].replicas) == 3
+            assert "set spec.replicas of the Topic to 2" in rejection["message"]
+            await patch_spec(three.made.store, TOPIC_KIND, TOPIC, "replicas", 2)
+            await has_replicas(three, 2)
 
     run(scenario())
 

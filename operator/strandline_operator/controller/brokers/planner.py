@@ -472,6 +472,16 @@ class _Draft:
         floor = self._objective.floors.get(partition.topic_id)
         return floor is not None and replicas >= floor and not partition.overrides_factor
 
+    def _how_to_shrink(self, topic: str, replicas: int) -> str:
+        """Return the change that lets a topic have this number of replicas. Its Topic may not have `spec.replicas`."""
+        partition = self._unplaceable.get(topic)
+        if partition is not None and topic not in self._excessive_factors:
+            if partition.overrides_factor:
+                return "reassign the partitions whose number of replicas a Kafka client has chosen"
+            if partition.topic_id in self._objective.floors:
+                return f"lower min.insync.replicas of the Topic to {replicas}"
+        return f"set spec.replicas of the Topic to {replicas}"
+
     def rejections(self) -> Iterator[str]:
         """Yield why brokers cannot be emptied: too few brokers remain for a topic, or they lack space."""
         if not self._emptied:
@@ -483,10 +493,8 @@ class _Draft:
         for topic in topics[:_MAX_NAMED_TOPICS]:
             if wanted[topic] > count:
                 remain = "1 broker remains" if count == 1 else f"{count} brokers remain"
-                yield (
-                    f"topic {topic} has {wanted[topic]} replicas, but only {remain}: lower spec.replicas of the Topic, or "
-                    "keep more brokers"
-                )
+                remedy = self._how_to_shrink(topic, count)
+                yield f"topic {topic} has {wanted[topic]} replicas, but only {remain}: {remedy}, or keep more brokers"
             else:
                 cordoned = name_brokers(
                     broker_id for broker_id in self._remaining if broker_id not in self._targets

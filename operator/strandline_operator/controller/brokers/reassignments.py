@@ -120,7 +120,7 @@ class Reassigner:
         if state.leader == NO_LEADER or (factor > len(goal) and self._free_slots <= 0):
             return state
         try:
-            return self._start(state, self._placer.change_factor(state, factor))
+            return self._start(state, self._placer.change_factor(sets, state, factor))
         except placement.NotEnoughBrokers:
             return state  # The Topic's status reports this.
 

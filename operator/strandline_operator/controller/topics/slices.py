@@ -11,6 +11,7 @@ decisions of a pass therefore share one `Placer`, which counts what has been han
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
@@ -33,7 +34,7 @@ from strandline_cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Create, Notice, Patch
 from strandline_operator.controller.topics.default_replicas import Sizing
 from strandline_operator.controller.topics.full_volumes import find_volume_fillers
-from strandline_operator.controller.world import World
+from strandline_operator.controller.world import TopicSets, World
 
 
 class Placer:
@@ -43,6 +44,8 @@ class Placer:
         self._world = world
         self._load: placement.Load | None = None
         self._room: PartitionCapacity | None = None
+        # The preferred leaderships within each topic whose factor changes, including this pass's changes.
+        self._topic_leaders: dict[UUID, Counter[int]] = {}
         self.tenant_usage: dict[str, Usage] = {}
         """The usage, including this pass's grants, of the tenants that got more in this pass."""
         self.new_partitions = 0
@@ -123,12 +126,19 @@ class Placer:
         self.load.count(after)
         return after
 
-    def change_factor(self, state: PartitionState, factor: int) -> tuple[int, ...]:
+    def change_factor(self, sets: TopicSets, state: PartitionState, factor: int) -> tuple[int, ...]:
         """Return the replicas of a partition with another factor. Raises NotEnoughBrokers."""
         before = transitions.target_of(state)
         live = self._world.live_by_id
         in_sync = {ref.broker_id for ref in state.isr if transitions.RULES.generation_matches(ref, live)}
-        after = placement.with_factor(before, factor, self._world.usable, in_sync=in_sync, load=self.load)
+        if sets.topic_id not in self._topic_leaders:
+            self._topic_leaders[sets.topic_id] = placement.Load.of(sets.slices).leaders
+        leaders = self._topic_leaders[sets.topic_id]
+        after = placement.with_factor(
+            before, factor, self._world.usable, in_sync=in_sync, load=self.load, topic_leaders=leaders
+        )
+        leaders[before[0]] -= 1
+        leaders[after[0]] += 1
         self.load.count(before, -1)
         self.load.count(after)
         return after

@@ -121,7 +121,7 @@ def test_a_factor_above_the_remaining_brokers_is_rejected_before_anything_moves(
     found = plan(sets, wish)
     assert found.moves == ()
     assert found.rejections == (
-        "topic orders has 3 replicas, but only 2 brokers remain: lower spec.replicas of the Topic, or keep more brokers",
+        "topic orders has 3 replicas, but only 2 brokers remain: set spec.replicas of the Topic to 2, or keep more brokers",
     )
     # With two replicas, which are made first, it can be done; __consumer_offsets gets as many as there are.
     found = plan(sets, wish, NO_SIZES, {sets[0].topic_id: 2})
