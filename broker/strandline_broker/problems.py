@@ -57,6 +57,8 @@ class Kind(StrEnum):
     """A new replica waits, because its records do not fit on this broker's volume."""
     INTER_BROKER_TOKEN_REJECTED = "InterBrokerTokenRejected"  # noqa: S105 - the name of a reason
     """Another broker does not accept this broker's token."""
+    LEADER_UNREACHABLE = "LeaderUnreachable"
+    """A broker that leads partitions does not respond to this follower's fetches."""
     REPLICA_DAMAGED = "ReplicaDamaged"
     """This broker's copy of a partition is damaged and not repaired yet."""
     OBJECT_DAMAGED = "ObjectDamaged"

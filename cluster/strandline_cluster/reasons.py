@@ -168,6 +168,11 @@ class Reason(StrEnum):
         "Add machines, or accept that one failure may affect two replicas.",
         Effect.NOTE,
     )
+    RACKS_SHARED = (
+        "RacksShared",
+        "Spread the brokers over three racks, or accept that the outage of one may affect two replicas.",
+        Effect.NOTE,
+    )
     ACCESS_RULES_IGNORED = (
         "AccessRulesIgnored",
         "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
@@ -249,7 +254,7 @@ class Reason(StrEnum):
     )
     SCALE_DOWN_REFUSED = (
         "ScaleDownRefused",
-        "Lower the number of replicas of the topics that the message names, or keep the brokers.",
+        "Change the topics as the message says, or keep the brokers.",
         Effect.NEEDS_ACTION,
     )
     APPLYING = "Applying", "Wait: the operator is applying the change.", Effect.WAITING, Listing.SUMMARY
@@ -475,6 +480,12 @@ class Reason(StrEnum):
     INTER_BROKER_TOKEN_REJECTED = (
         "InterBrokerTokenRejected",
         "Give all brokers the same token; a new inter-broker Secret reaches running pods in about two minutes.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    LEADER_UNREACHABLE = (
+        "LeaderUnreachable",
+        "Check the network and the network policies between these brokers, and the leader's log.",
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )

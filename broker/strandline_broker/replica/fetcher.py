@@ -108,6 +108,8 @@ _STALE_METADATA_ERRORS: Final = (
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
 )
 
+_NOT_WAITING: Final = float("inf")
+
 
 class FetchSettings(NamedTuple):
     """The `replica.fetch.*` settings."""
@@ -270,6 +272,13 @@ class Fetchers:
         """Number of brokers that this broker fetches from."""
         return len(self._fetchers)
 
+    def unresponsive_leaders(self, overdue_s: float) -> list[int]:
+        """Return the ids of the leaders whose response has been overdue for at least `overdue_s`."""
+        cutoff = self._clock.monotonic() - overdue_s - self._settings.wait_max_ms / 1000
+        return sorted(
+            leader_id for leader_id, fetcher in self._fetchers.items() if fetcher.waiting_since <= cutoff
+        )
+
     async def connect(self, leader_id: int) -> PeerConnection:
         """Return a new connection to another broker. Raises PeerError."""
         if self._peers is None or self._listener is None:
@@ -339,6 +348,8 @@ class LeaderFetcher:
         `bootstrap` reads from the bucket the state with which a tiered log restarts. Each of them may be None.
         """
         self.leader_id = leader_id
+        # The time of the first attempt to connect or fetch since the leader's last response.
+        self.waiting_since = _NOT_WAITING
         self._reports_gaps = reports_gaps
         self._may_truncate = may_truncate
         self._counters = counters if counters is not None else FetchCounters()
@@ -439,6 +450,7 @@ class LeaderFetcher:
         backoff = Backoff(self._rng, first_s=0.02, cap_s=self._settings.backoff_s)
         while True:
             connection: PeerConnection | None = None
+            self.waiting_since = min(self.waiting_since, self._clock.monotonic())
             try:
                 connection = await self._connect(self.leader_id)
                 self._counters.connections += 1
@@ -514,6 +526,7 @@ class LeaderFetcher:
         if self._awaiting_disk:
             wait_ms = min(wait_ms, _DISK_POLL_MS)
         if len(self._followed) == len(self._delayed):
+            self.waiting_since = _NOT_WAITING
             await self._pause(wait_ms / 1000)  # every partition is delayed, so there is nothing to fetch
             return
         session_fields = self._session.request(entries, self._dropped)
@@ -536,7 +549,9 @@ class LeaderFetcher:
             seals=self._take_seals() if self._seals else (),
         )
         sent_at = self._clock.monotonic()
+        self.waiting_since = min(self.waiting_since, sent_at)
         response_body = await connection.request(_FETCH, FETCH_VERSION, body)
+        self.waiting_since = _NOT_WAITING
         response = decode_fetch_response(response_body, FETCH_VERSION)
         if response.error_code:
             code = ErrorCode(response.error_code)

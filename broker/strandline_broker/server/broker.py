@@ -704,6 +704,7 @@ class Broker:
             self.problems,
             view=self.view,
             replicas=self.replicas,
+            fetchers=self.replication.fetchers,
             produce=produce,
             fetch=fetch,
             errors=self.error_counts,

@@ -9,7 +9,8 @@ resources. A single failed request is normal, for example during a failover, so 
 - `ListenerWatch` judges failed connections and authentication.
 
 `ProblemWatch` itself reports *stranded* partitions, which this broker still leads although its disk has long been
-unwritable. It also drops the problems of partitions that have left the broker.
+unwritable, and leaders that do not respond to this broker's fetches. It also drops the problems of partitions that have
+left the broker.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from strandline_broker.problems import Kind
 from strandline_broker.server.listener_watch import ListenerWatch
 from strandline_broker.server.response_watch import ResponseWatch
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.wording import name_brokers
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
     from strandline_broker.authentication.sasl import Outage
     from strandline_broker.net.server import Server
     from strandline_broker.problems import PartitionId, Problems
+    from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks
@@ -57,6 +60,7 @@ class ProblemWatch:
         *,
         view: ClusterView,
         replicas: ReplicaManager,
+        fetchers: Fetchers,
         produce: ProduceHandler,
         fetch: FetchHandler,
         errors: Callable[[], ErrorCounts],
@@ -69,6 +73,7 @@ class ProblemWatch:
         self._problems = problems
         self._view = view
         self._replicas = replicas
+        self._fetchers = fetchers
         self._produce = produce
         self._fetch = fetch
         self._is_writable = is_writable
@@ -101,6 +106,7 @@ class ProblemWatch:
         self._listeners.check_connections(now)
         self._listeners.check_authentication(self._outages(), now)
         self._report_stranded()
+        self._report_unreachable_leaders()
         self._problems.prune(self._is_hosted, self._is_led)
 
     def _coordinator_failures(self) -> Failures:
@@ -120,6 +126,15 @@ class ProblemWatch:
                 if partition.is_leader and partition.high_watermark < partition.log.end_offset:
                     failures.coordinator_waits(partition)
         return failures
+
+    def _report_unreachable_leaders(self) -> None:
+        """Report a broken link between brokers. Both keep their Leases, so the operator sees only shrinking ISRs."""
+        leader_ids = self._fetchers.unresponsive_leaders(REPORT_AFTER_S)
+        if leader_ids:
+            cause = f"broker {self._broker_id} cannot fetch from {name_brokers(leader_ids)}"
+            self._problems.report(Kind.LEADER_UNREACHABLE, cause)
+        else:
+            self._problems.clear(Kind.LEADER_UNREACHABLE)
 
     def _report_stranded(self) -> None:
         """Report the partitions that this broker must lead although its disk has long been unwritable.

@@ -98,6 +98,17 @@ groups:
           summary: "Cluster {{ $labels.object_namespace }}/{{ $labels.name }} has no failovers until its objects are recovered"
           description: "Its objects were lost or restored. Its conditions name the missing brokers, or the histories to choose from."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#storeisolder
+      - alert: StrandlineReplicasNotSpread
+        expr: >-
+          max by (object_namespace, name, reason)
+          (strandline_operator_condition{kind="Cluster", status="True", type=~"MachinesShared|RacksShared"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replicas of Cluster {{ $labels.object_namespace }}/{{ $labels.name }} share a node or a rack: {{ $labels.reason }}"
+          description: "One failure can stop two replicas of a partition. The Cluster's condition has the remedy."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/pods.md#spread-over-zones
       # Covers a lag of over a minute, an unreachable source, and a copier that is down. The first copy can take longer.
       - alert: StrandlineMirrorBehind
         expr: >-

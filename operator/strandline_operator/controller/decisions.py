@@ -58,6 +58,7 @@ from strandline_operator.controller.brokers.elections import (
 from strandline_operator.controller.brokers.reassignments import Reassigner
 from strandline_operator.controller.brokers.rebalances import Goals
 from strandline_operator.controller.brokers.scaling import decide_scaling
+from strandline_operator.controller.brokers.shared_racks import broker_racks, lacks_racks, shared_racks
 from strandline_operator.controller.bucket import restore
 from strandline_operator.controller.bucket.flush import flush_status
 from strandline_operator.controller.bucket.restore_points import point_status
@@ -139,6 +140,8 @@ class DecisionCache:
     over_retention: set[str] = field(default_factory=set)
     # Topics that have no Topic object.
     retained: set[str] = field(default_factory=set)
+    # Topics with a partition whose replicas are in too few racks.
+    lacking_racks: set[str] = field(default_factory=set)
     # The topics that have lost partitions. They are examined in every decision.
     losses: dict[str, lost_topics.Loss] = field(default_factory=dict)
     # Topics whose retention was shortened. That deletes records, so the change first waits for a grace period.
@@ -281,6 +284,7 @@ def _decide_routine(
     decision.wake_at_ms = min((at_ms for at_ms in wake_times_ms if at_ms is not None), default=None)
 
     _update_tally(world, names, decision)
+    _find_shared_racks(world, examined, cache)
     hold_problems = _decide_hold(world, names, decision) if world.recovery.is_held else ()
     problems = (*hold_problems, *internal.problems, *scaling.problems, *period.problems)
     _decide_cluster_status(world, decision, problems, internal)
@@ -312,6 +316,13 @@ def _update_tally(world: World, names: set[str], decision: Decision) -> None:
         served = _visible_topics(world, world.inventory.sets_named(name))
         tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
+
+
+def _find_shared_racks(world: World, examined: Iterable[TopicSets], cache: DecisionCache) -> None:
+    rack_of = broker_racks(world)
+    for sets in _visible_topics(world, examined):
+        if lacks_racks(sets, rack_of):
+            cache.lacking_racks.add(sets.topic_name)
 
 
 def _wake_no_later_than(decision: Decision, at_ms: int) -> None:
@@ -379,6 +390,7 @@ def _copy_results(previous: DecisionCache, cache: DecisionCache, *, examined_nam
     cache.approved = previous.approved.copy()
     cache.over_retention = previous.over_retention.copy()
     cache.retained = previous.retained.copy()
+    cache.lacking_racks = previous.lacking_racks - examined_names
     cache.over_limit = previous.over_limit - examined_names
     cache.held = {name: changes for name, changes in previous.held.items() if name not in examined_names}
 
@@ -623,6 +635,7 @@ def _shared_inputs(world: World) -> object:
         world.awaited,
         world.settled,
         world.known_brokers,
+        broker_racks(world),
         world.format_version,
         bool(world.leases),
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
@@ -679,6 +692,12 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
     return []
 
 
+def _cluster_rejections(world: World, actions: Sequence[Action]) -> list[Problem]:
+    """Return the Cluster's problem for rejected writes. A write for one Topic stalls only that Topic."""
+    own_rejections = _rejections(world, (action for action in actions if action.owner is None))
+    return own_rejections or [replace(problem, effect=Effect.NOTE) for problem in _rejections(world, actions)]
+
+
 def _decide_topic_or_report_error(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
     try:
@@ -713,6 +732,8 @@ def _decide_cluster_status(
     cluster, cache = world.cluster, decision.cache
     if cluster is None:
         return
+    if tenants.unlisted(world) and not world.is_tenant_list_overdue:
+        return  # After a takeover, the status would briefly lose what it shows about the tenants' Topics.
     # If several problems have the same effect, the conditions name the first of them.
     problems = [
         *_config_problems(world),
@@ -721,7 +742,8 @@ def _decide_cluster_status(
         *restore.problems(world),
         *lost_topics.cluster_problems(world, cache.losses),
         *other_problems,
-        *_rejections(world, (*decision.actions, *decision.later)),
+        *shared_racks(world, cache.lacking_racks),
+        *_cluster_rejections(world, [*decision.actions, *decision.later]),
         *tenants.cluster_problems(world, cache.over_retention),
         *retained_problems(world, cache.retained),
         *crd_problems(world),

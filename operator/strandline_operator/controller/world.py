@@ -440,6 +440,8 @@ class World:
     namespaces: Mapping[str, Labels] | None = None
     # The tenants whose Topics have been listed. For any other tenant, a Topic may exist although it is not in `topics`.
     listed_tenants: frozenset[str] = frozenset()
+    # Whether a first list of the Namespaces or of a tenant's Topics takes longer than is normal.
+    is_tenant_list_overdue: bool = True
     # Whether brokers' volumes exist. This is checked only while there is no ClusterState, to tell a new cluster from one
     # whose store was lost.
     has_volumes: bool = False

@@ -520,6 +520,25 @@ async def test_nothing_changes_while_the_operator_cannot_list(site):
     assert "Namespaces, the Topics of shop" in site.condition(CLUSTER, HOME, "test", "TenantsUnreadable")
 
 
+@with_tenants(BY_LABEL, retentionGracePeriod="1h")
+async def test_a_takeover_changes_no_condition_while_it_lists_the_tenants(site):
+    def condition_types():
+        return frozenset(entry["type"] for entry in site.get(CLUSTER, HOME, "test")["status"]["conditions"])
+
+    site.label("shop", kafka="yes")
+    site.topic("shop", "shop.orders")
+    await site.settle()
+    site.topic("shop", "shop.orders", config={"retention.ms": "365"})
+    await site.settle()
+    seen = {condition_types()}
+    assert "RetentionPending" in condition_types()
+    site.on_write = lambda: seen.add(condition_types())
+    site.list_delays_s = {TOPIC: 2.0, NAMESPACE: 2.0}
+    await site.restart_operator()
+    await site.settle(20)
+    assert len(seen) == 1
+
+
 @with_tenants(
     {"namespaceSelector": {"matchLabels": {"kafka": "trial"}}, "limits": {"retentionMs": 1000}}, BY_LABEL
 )

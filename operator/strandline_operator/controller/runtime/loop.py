@@ -660,6 +660,7 @@ class Controller:
             shared_inventory=self._inventory,
             namespaces=self._tenants.labels(),
             listed_tenants=self._tenants.listed,
+            is_tenant_list_overdue=self._tenants.is_list_overdue,
             state=self.view.state,
             live=live,
             disconnected=verdicts.disconnected,

@@ -13,13 +13,16 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Collection, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from strandline_cluster.cache import Change
 from strandline_cluster.model import NAMESPACE, TOPIC, Namespace, Topic
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.tenancy import Labels
 from strandline_cluster.view import ClusterView
+
+# How long the Cluster's status waits for a first list before it reports that list as missing.
+_FIRST_LIST_S: Final = 5.0
 
 
 class _Watch(NamedTuple):
@@ -44,7 +47,7 @@ class TenantWatches:
     ) -> None:
         """`on_topic` receives the changes of tenants' Topics.
 
-        `wake` is called when a Namespace changes or a first list arrives.
+        `wake` is called when a Namespace changes or a first list arrives or becomes overdue.
         """
         self._store = store
         self._open_store = open_store
@@ -54,6 +57,8 @@ class TenantWatches:
         # The watches of Topics, by namespace.
         self._tenants: dict[str, _Watch] = {}
         self._namespaces: _Watch | None = None
+        # The number of informers whose first list is overdue.
+        self._overdue_count = 0
         # The cancelled tasks that have not finished yet.
         self._stopping: set[asyncio.Task[None]] = set()
 
@@ -61,6 +66,11 @@ class TenantWatches:
     def listed(self) -> frozenset[str]:
         """The tenants whose Topics have been listed."""
         return frozenset(name for name, watch in self._tenants.items() if watch.view.knows(TOPIC))
+
+    @property
+    def is_list_overdue(self) -> bool:
+        """Whether a first list has not arrived in time, or cannot arrive because other namespaces are not accessible."""
+        return self._overdue_count > 0 or self._open_store is None
 
     def labels(self) -> dict[str, Labels] | None:
         """Return the labels of all Namespaces, or None if they are unknown."""
@@ -126,11 +136,23 @@ class TenantWatches:
         async def run() -> None:
             async with asyncio.TaskGroup() as group:
                 group.create_task(view.run())
-                await view.wait_fresh()
+                await self._wait_for_first_list(view)
                 # A list without objects calls no listener, but the controller must learn that the list has arrived.
                 self._wake()
 
         return _Watch(store, view, asyncio.create_task(run(), name=f"tenant-{kind}"))
+
+    async def _wait_for_first_list(self, view: ClusterView) -> None:
+        try:
+            async with asyncio.timeout(_FIRST_LIST_S):
+                await view.wait_fresh()
+        except TimeoutError:
+            self._overdue_count += 1
+            self._wake()
+            try:
+                await view.wait_fresh()
+            finally:
+                self._overdue_count -= 1
 
     def _stop(self, watch: _Watch) -> None:
         watch.task.cancel()

@@ -247,8 +247,8 @@ def _entry_of(problems: Sequence[Reported], name_of: Callable[[UUID], str | None
 
 
 def _cause_of(problems: Sequence[Reported]) -> str:
-    """Return the cause of the oldest of these problems of one reason. A lack of room has a cause for each broker."""
-    if problems[0].reason != Reason.NO_ROOM_FOR_REPLICA:
+    """Return the cause of the oldest of these problems of one reason. Some reasons have a cause for each broker."""
+    if problems[0].reason not in (Reason.NO_ROOM_FOR_REPLICA, Reason.LEADER_UNREACHABLE):
         return problems[0].cause.rstrip(".")
     causes = {problem.broker: problem.cause for problem in problems}
     return "; ".join(causes[broker] for broker in sorted(causes)[:_MAX_CAUSES])

@@ -409,7 +409,9 @@ def test_argo_cd_deletes_the_operator_after_a_cluster_and_before_its_permissions
 @needs_helm
 def test_the_flow_schema_is_optional_and_matches_only_the_named_accounts() -> None:
     assert not of_kind(installed(), "FlowSchema")
-    objects = rendered("--set", "flowSchema.enabled=true,flowSchema.brokerAccounts={kafka/demo-broker,shop/*}")
+    objects = rendered(
+        "--set", "flowSchema.enabled=true,flowSchema.brokerAccounts={kafka/demo-broker,shop/*}"
+    )
     (schema,), (level,) = of_kind(objects, "FlowSchema"), of_kind(objects, "PriorityLevelConfiguration")
     assert schema["spec"]["priorityLevelConfiguration"]["name"] == level["metadata"]["name"]
     assert [subject["serviceAccount"] for subject in schema["spec"]["rules"][0]["subjects"]] == [

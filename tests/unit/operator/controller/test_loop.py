@@ -476,6 +476,9 @@ def test_a_rejected_topic_backs_off_alone() -> None:
             assert len(attempts) < 10
             ready = (await b.store.get(TOPIC, "bad"))["status"]["conditions"][0]
             assert ready["reason"] == Reason.REQUEST_REFUSED
+            of_cluster = {entry["type"]: entry for entry in b.controller.view.cluster.status["conditions"]}
+            assert "a webhook denied it" in of_cluster[Reason.REQUEST_REFUSED]["message"]
+            assert (of_cluster["Ready"]["status"], of_cluster["Stalled"]["status"]) == ("True", "False")
 
     virtual_run.run(scenario())
 
