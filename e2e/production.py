@@ -19,12 +19,17 @@ APPLICATION = ("python3", "/data/application.py")
 WORKING_S = 180.0
 
 
-def follow_guide(kube: Kube, bucket: dict[str, str], folder: Path) -> None:
-    """Create the Cluster and the application's User. Only the bucket and the resources of the manifest change."""
+def follow_guide(kube: Kube, bucket: dict[str, str], folder: Path, *, keep_placement: bool = False) -> None:
+    """Create the Cluster and the application's User, with the tests' bucket and smaller resource requests.
+
+    With `keep_placement`, the Cluster needs three zones and a node for each broker, as the manifest does.
+    """
     cluster, admin = yaml.safe_load_all((ROOT / "manifests/examples/production.yaml").read_text())
     location = {"bucket": bucket["bucket"], "endpointUrl": bucket["endpoint"], "prefix": uuid.uuid4().hex}
     cluster["spec"]["tiering"] |= location
     cluster["spec"]["pod"]["resources"]["requests"] = {"cpu": "300m", "memory": "256Mi"}
+    if not keep_placement:
+        del cluster["spec"]["pod"]["affinity"], cluster["spec"]["pod"]["topologySpreadConstraints"]
     (folder / "production.yaml").write_text(yaml.safe_dump_all([cluster, admin]))
     keys = {"ACCESS_KEY": bucket["access_key"], "SECRET_KEY": bucket["secret_key"]}
     documented.run(kube.environment, "bucket-secret", placeholders=keys)

@@ -16,6 +16,22 @@ spec:
     resources: # CHANGE to fit your load
       requests: {cpu: "2", memory: 4Gi}
       limits: {memory: 4Gi} # includes the page cache; a CPU limit would add latency
+    # A broker stays pending rather than share a zone or a node. Read docs/guides/pods.md before you add these rules to a
+    # running Cluster, or run more than three brokers.
+    topologySpreadConstraints: # CHANGE: remove it if you have fewer than three zones
+      - topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: DoNotSchedule
+        maxSkew: 1
+        minDomains: 3
+        nodeTaintsPolicy: Honor
+    affinity:
+      podAntiAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                app.kubernetes.io/component: broker
+                strandline.io/cluster: production # CHANGE if you rename the Cluster
   storage:
     size: 100Gi # of the default storage class; className selects another
   listeners:
