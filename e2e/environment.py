@@ -50,6 +50,8 @@ class Hooks:
     - `api-down` kills the API server. `api-up` restarts it and returns when it responds.
     - `make-volume PATH GROUP` creates a directory for a hostPath volume that the group may write to. Only the lab has it.
     - `etcd-save FILE` takes a snapshot of etcd, and `etcd-restore FILE [--no-bump]` restores it. Only the lab has them.
+    - `cut-api NODE` drops a node's packets to the API server. `cut-pods NODE ADDRESS...` drops those between its pods and
+      these addresses. `heal NODE` ends both. Only the lab has them.
     """
 
     program: str
@@ -110,6 +112,11 @@ class Environment:
             return listener
         host_port, node_port = (first + slot * PORTS_PER_CLUSTER for first in self.port_mapping)
         return listener | {"advertisedHost": "127.0.0.1", "advertisedPort": host_port, "nodePort": node_port}
+
+    @property
+    def is_lab(self) -> bool:
+        """Whether the cluster is the lab, whose API server runs on this machine and whose hooks have every verb."""
+        return self.hooks is not None and Path(self.hooks.program).resolve().parent == ROOT / "e2e" / "lab"
 
     @property
     def repository_and_tag(self) -> tuple[str, str]:

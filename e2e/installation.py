@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import kubernetes
-from e2e import documented, metrics_adapter, operators
+from e2e import api_faults, documented, metrics_adapter, operators
 from e2e.environment import CHART, ROOT
 from e2e.kube import Kube, wait_for
 from e2e.names import DEPLOYMENT, SYSTEM, TEST_NAMESPACES
@@ -46,6 +46,7 @@ def reset(kube: Kube) -> None:
         assert not others, (
             f"the tests delete Strandline's CRDs, but {others} use them; use another Kubernetes cluster"
         )
+    kube.kubectl("delete", "--ignore-not-found", api_faults.KINDS, api_faults.NAME)
     # An API without a server would block the deletion of namespaces.
     kube.kubectl("delete", "apiservices.apiregistration.k8s.io", "--selector", metrics_adapter.LABEL)
     clean_up(kube, SYSTEM, *TEST_NAMESPACES)

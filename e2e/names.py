@@ -11,6 +11,7 @@ TEST_NAMESPACES = (
     "strandline-gateway",
     "strandline-mirror",
     "strandline-mistakes",
+    "strandline-partial",
     "strandline-pods",
     "strandline-recovery",
     "strandline-revisions",
