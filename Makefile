@@ -321,6 +321,10 @@ MINUTES ?= 30
 ageing: $(STAMP) ## MINUTES=30 of short-lived topics, producers and groups; memory, files, objects and the store must level off
 	$(BIN)/python -m tests.crash.ageing --minutes $(MINUTES)
 
+.PHONY: deadlines
+deadlines: $(STAMP) ## files, objects, memory and restores after 100 and 1,000 upload deadlines on MinIO [micromamba]
+	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m tests.crash.deadlines_run
+
 .PHONY: scaling
 scaling: $(STAMP) ## 3, 5, 3, 2 and 3 brokers under load, while a leader, the bucket and the controller fail
 	$(BIN)/python -m tests.crash.scaling_run

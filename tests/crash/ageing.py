@@ -1,9 +1,12 @@
 """Check that a cluster does not grow with age: `python -m tests.crash.ageing --minutes 30`.
 
 Two brokers run under `strandline dev`, with a bucket, tiny segments, and expiries of about a minute. A paced load
-(`ageing_load`) keeps creating and abandoning topics, producers, and groups of all three types. The first third of the run
-fills caches and histories. After that, each resource must level off: its low value in the last third may exceed that of the
-middle third only by its allowance. Final tombstones are exempt, because they stay in the bucket by design.
+(`ageing_load`) keeps creating and abandoning topics, producers, and groups of all three types. It also writes to quiet
+partitions whose records never expire, while the brokers behave as if they were at their limit of small segments.
+
+The first third of the run fills caches and histories. After that, each resource must level off: its low value in the last
+third may exceed that of the middle third only by its allowance. Final tombstones are exempt, because they stay in the
+bucket by design.
 
 A run of less than about 20 minutes may fail while the cluster store's history still fills. With `--leak`, the load
 deletes nothing, and the run must fail. The exit status is 1 if a resource grows or the load fails.
@@ -29,6 +32,7 @@ from typing import NamedTuple
 import psutil
 from tests.crash.ageing_load import Load
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.segment_limit import at_small_segment_limit
 
 from strandline_tiered.formats.keys import parse_key
 from strandline_tiered.formats.topic_manifest import FINAL
@@ -42,6 +46,7 @@ _SETTINGS = {
     "transaction.state.log.num.partitions": 1,
     "share.coordinator.state.topic.num.partitions": 1,
     "lease_renew_ms": 900,  # fills the history of Leases within ten minutes
+    "journal_bytes": 1 << 20,  # a journal this small is created at once, and not at the first slow sync
     "log_cleaner_backoff_ms": 5000,
     "log_retention_check_interval_ms": 2000,
     "offsets_retention_minutes": 1,
@@ -49,7 +54,7 @@ _SETTINGS = {
     "producer_id_expiration_ms": 30_000,
     "transactional_id_expiration_ms": 30_000,
     "group_initial_rebalance_delay_ms": 0,
-    "tiering_max_unuploaded_age_ms": 5000,
+    "tiering_max_unuploaded_age_ms": 1000,
     "tiering_offsets_snapshot_interval_ms": 10_000,
     "tiering_scrub_interval_ms": 60_000,
     "tiering_cache_memory_bytes": 24 << 20,
@@ -57,11 +62,11 @@ _SETTINGS = {
 ALLOWANCES = {
     "memory KiB": 3072,
     "descriptors": 15,
-    "threads": 4,
+    "threads": 37,  # a slow moment can start all 33 threads for syncs
     "volume files": 40,
-    "volume KiB": 150,
-    "bucket objects": 40,
-    "bucket KiB": 150,
+    "volume KiB": 225,
+    "bucket objects": 70,
+    "bucket KiB": 225,
     "store objects": 8,
     "store KiB": 25,
     "database KiB": 1024,
@@ -69,7 +74,8 @@ ALLOWANCES = {
 """The growth that counts as noise. A third of the full run has 300 rounds, so leaking one item per round exceeds it.
 
 Some limited caches and lists do not fill within the run. They take up to 10 KiB of a broker's memory per round, and the
-list of purged topic ids takes 39 bytes in the store.
+list of purged topic ids takes 39 bytes in the store. The quiet partitions keep 250 bytes per round, and each has up to 15
+merged objects that wait for the next merge.
 """
 
 Sample = Mapping[tuple[str, str], float]
@@ -147,6 +153,7 @@ def run(directory: Path, minutes: float, *, leak: bool) -> list[Growth]:
         ("--config", f"{name}={value}") for name, value in _SETTINGS.items()
     )
     with (
+        at_small_segment_limit(),
         DevCluster(data, brokers=BROKERS, options=("--bucket", str(bucket), *options)) as cluster,
         ThreadPoolExecutor(_ROUNDS_AT_ONCE) as pool,
     ):

@@ -1,4 +1,4 @@
-"""The load of the ageing test. Each round uses a new topic, producer and groups, and leaves nothing that must stay."""
+"""The load of the ageing test. Each round uses a new topic, producer and groups, and leaves only a few quiet records."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from strandline_cluster.sqlite_store import SqliteStore
 CLUSTER = "demo"
 PERMANENT_TOPIC = "permanent"
 """Its offsets and producers disappear only when they expire, and its records only through retention."""
+_QUIET_TOPICS = {"quiet-a": {}, "quiet-b": {}, "quiet-keys": {"cleanup.policy": "compact"}}
+"""Each round adds a tiny record with a new key, which outlives the run. Only the upload deadline seals their segments."""
 TIMEOUT_S = 60.0
 _RECORDS = 12
 _VALUE = b"x" * 1000
@@ -37,6 +39,9 @@ class Load:
         self._replicas = replicas
         self._leak = leak
         self._create_topic(PERMANENT_TOPIC, _TINY_SEGMENTS | {"retention.ms": "30000"})
+        for name, config in _QUIET_TOPICS.items():
+            self._create_topic(name, config)
+        self._quiet_producer = Producer(self._client)
         self.run_round(0)  # creates all internal topics
         self._in_store(_compact_internal_topics_sooner)
 
@@ -45,6 +50,7 @@ class Load:
         topic = f"topic-{number}"
         created = self._create_topic(topic, _COMPACTED if number % 3 == 0 else _TINY_SEGMENTS)
         self._produce(topic, f"producer-{number}" if number % 2 == 0 else None)
+        self._write_quiet_topics(str(number))
         for protocol in ("classic", "consumer"):
             self._consume(topic, f"{protocol}-{number}", protocol)
         self._work(topic, f"share-{number}")
@@ -94,6 +100,12 @@ class Load:
             producer.commit_transaction(TIMEOUT_S)
         if producer.flush(TIMEOUT_S):
             raise TimeoutError(f"the records of {topic} are not acknowledged")
+
+    def _write_quiet_topics(self, key: str) -> None:
+        for topic in _QUIET_TOPICS:
+            self._quiet_producer.produce(topic, b"value", key=key)
+        if self._quiet_producer.flush(TIMEOUT_S):
+            raise TimeoutError("the records of the quiet topics are not acknowledged")
 
     def _consume(self, topic: str, group: str, protocol: str) -> None:
         settings = {"group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest"}

@@ -49,7 +49,7 @@ async def read_numbers(cluster, topic="t", index=0):
 
 
 async def check_age(directory, deadlines):
-    """Check after each deadline that three partitions and a compacted one have few segments, and the latter few objects."""
+    """Check after each deadline that three partitions and a compacted one have few segments."""
     partitions = [("t", 0), ("t", 1), ("t", 2), ("keys", 0)]
     async with quiet_cluster(directory, limit=0) as cluster:
         await cluster.create("t", partitions=3)
