@@ -94,7 +94,7 @@ public class OutsideEngine {
             headers.append(((Record) entry).getField("name") + "=" + hex(bytes(((Record) entry).getField("value"))));
         }
         byte[] value = bytes(row.getField("raw"));
-        if (row.getField("value") instanceof Record order) {
+        if (value == null && row.getField("value") instanceof Record order) {
             value = ("{\"id\":" + order.getField("id") + "}").getBytes(StandardCharsets.UTF_8);
         } else if (value == null) {
             value = bytes(row.getField("value"));
