@@ -143,11 +143,11 @@ def test_objects_from_before_the_rules_for_settings_stay_updatable(kubeconfig: s
                 )
                 shown = await patch({"status": {"offline": 1}}, "/status")
                 mended = await patch({"spec": {"config": {"retention.sm": None, "retention.ms": "7d"}}})
-                return [changed["spec"]["partitions"], shown["status"], mended["spec"]["config"]]
+                return [changed["spec"]["partitions"], shown["status"]["offline"], mended["spec"]["config"]]
             finally:
                 await install_definitions(api)
                 await delete_namespace(api, namespace)
         finally:
             await api.close()
 
-    assert asyncio.run(scenario()) == [2, {"offline": 1}, {"retention.ms": "7d"}]
+    assert asyncio.run(scenario()) == [2, 1, {"retention.ms": "7d"}]

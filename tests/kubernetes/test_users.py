@@ -161,7 +161,7 @@ def test_the_operator_makes_passwords_and_reads_no_other_secret(kubeconfig: str,
                 while ready != {"alice": "Ready", "bob": "ResourceConflict"}:
                     await asyncio.sleep(0.1)
                     for name in ("alice", "bob"):
-                        status = (await own.get(USER, name)).get("status") or {"conditions": [{}]}
+                        status = {"conditions": [{}]} | (await own.get(USER, name))["status"]
                         ready[name] = status["conditions"][0].get("reason", "")
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -211,7 +211,7 @@ def test_a_user_can_be_in_the_namespace_of_its_application(kubeconfig: str, name
                 while ready != {"alice": "Ready", "bob": "ResourceConflict"}:
                     await asyncio.sleep(0.1)
                     for name in ("alice", "bob"):
-                        status = (await theirs.get(USER, name)).get("status") or {"conditions": [{}]}
+                        status = {"conditions": [{}]} | (await theirs.get(USER, name))["status"]
                         ready[name] = status["conditions"][0].get("reason", "")
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)

@@ -415,6 +415,8 @@ class StoreContract:
         self, store: ClusterStore
     ) -> None:
         created = await store.create(TOPIC, topic_object("a"))
+        # An API server stores the default status with the first update, which is a change.
+        created = await put(store, created, replace("/spec/partitions", 1))
         _, version = await store.list(TOPIC)
         same = await put(store, created, replace("/spec/partitions", 1))
         assert same == created
@@ -492,7 +494,10 @@ class StoreContract:
     @with_store
     async def test_spec_and_status_are_written_separately(self, store: ClusterStore) -> None:
         obj = await store.create(TOPIC, {**topic_object("a"), "status": {"topicName": "forged"}})
-        assert "status" not in obj
+        assert obj.get("status") in (
+            None,
+            {"observedGeneration": -1},
+        )  # An API server adds the CRD's default.
         uid = obj["metadata"]["uid"]
         both = [add("/status", {"topicName": "a"}), replace("/spec/partitions", 5)]
         obj = await store.patch_if(TOPIC, "a", uid=uid, tests=[], operations=both, subresource="status")
