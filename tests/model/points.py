@@ -28,7 +28,7 @@ CLAIMED, PREPARED, VERIFIED, NAMED, STORED, WITHDRAWING, WITHDRAWN = range(7)
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How often each event may happen. The partition starts with one uploaded record."""
+    """How often each event may happen. The partition starts with one uploaded record, or with three for a merge."""
 
     records: int = 1
     attempts: int = 2
@@ -37,6 +37,7 @@ class Bounds:
     writer_elections: int = 0
     withdrawals: int = 0
     scrubs: int = 0
+    merges: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,7 @@ class Switches:
     """The rules. The defaults are the correct behaviour."""
 
     waits_for_a_point: bool = True
+    pins_segments: bool = True
     deletes_only_marked: bool = True
     new_leader_waits: bool = True
     attempt_voids_the_read: bool = True
@@ -94,7 +96,7 @@ class World:
         self._steps: dict[tuple[object, ...], tuple[int, tuple[Effect, ...]]] = {}
 
     def initial(self) -> int:
-        state = self._elect(State(self._bounds))
+        state = self._elect(State(self._bounds, end=3 if self._bounds.merges else 1))
         while state.leaders[0].pending:
             state = self._execute(state, 0, state.leaders[0].pending[0])
         return self._states.intern(state)
@@ -137,6 +139,10 @@ class World:
             )
         if state.left.scrubs:
             yield "scrubs", self._hear(_spend(state, "scrubs"), epoch, messages.ScrubDue())
+        draft = self._machines[leader.machine].draft
+        if state.left.merges and draft is not None and len(draft.parts) >= 3:
+            merge = messages.RepairDue(draft.parts[:2], is_merge=True)
+            yield "merges two objects", self._hear(_spend(state, "merges"), epoch, merge)
         if leader.before_read is not None:
             before = leader.before_read if self._switches.attempt_voids_the_read else leader.pins
             done = _with_leader(state, epoch, before_read=None)
@@ -156,6 +162,8 @@ class World:
     def _hear(self, state: State, epoch: int, event: Event) -> State:
         leader, end = state.leaders[epoch], state.end
         deletable = leader.pins.deletable if self._switches.waits_for_a_point else None
+        if deletable is not None and not self._switches.pins_segments:
+            deletable |= {name for name, _ in state.bucket if isinstance(name, SegmentName)}
         key = (leader.machine, event, end, deletable)
         if key not in self._steps:
             sealed = tuple(SealedSegment(offset, offset + 1) for offset in range(end))
@@ -199,6 +207,11 @@ class World:
                 segment = SegmentName(start, epoch, UUID(int=0))
                 bucket[segment] = None
                 event = messages.SegmentUploaded(Entry(start, start + 1, segment, 1, 1, 0, 0, 0))
+            case messages.Repair((first, last)):
+                segment = SegmentName(first.start_offset, epoch, UUID(int=1))
+                bucket[segment] = None
+                merged = Entry(first.start_offset, last.end_offset, segment, 2, 2, 0, 0, 0)
+                event = messages.Repaired(effect, (merged,), (first.name, last.name))
             case _:
                 raise AssertionError(effect)
         return self._hear(state._replace(bucket=frozenset(bucket.items())), epoch, event)
@@ -286,6 +299,7 @@ WORLDS = (
     Bounds(writer_elections=1, withdrawals=1),
     Bounds(records=0, elections=1, raises=1, scrubs=1),
     Bounds(elections=1, writer_elections=1),
+    Bounds(records=0, elections=1, scrubs=1, merges=1),
 )
 
 
@@ -311,6 +325,12 @@ class Mutant:
 
 MUTANTS = (
     Mutant("deletes-without-a-point", "deletions wait for the next point", "waits_for_a_point"),
+    Mutant(
+        "merge-ignores-the-point",
+        "the inputs of a merge wait for the next point",
+        "pins_segments",
+        Bounds(records=0, attempts=1, merges=1),
+    ),
     Mutant(
         "deletes-unmarked-objects",
         "a point releases only the objects that were condemned before its attempt began",

@@ -45,8 +45,8 @@ REPLACING_HEADER = (
     "| records | elections | rewrites | cleanings | states | depth | seconds |\n|---|---|---|---|---|---|---|"
 )
 POINTS_HEADER = (
-    "| records | attempts | raises | elections | writer elections | withdrawals | scrubs | states | depth | seconds |\n"
-    "|---|---|---|---|---|---|---|---|---|---|"
+    "| records | attempts | raises | elections | writer elections | withdrawals | scrubs | merges "
+    "| states | depth | seconds |\n|---|---|---|---|---|---|---|---|---|---|---|"
 )
 LEAVING_HEADER = "| rounds | placements | restarts | states | depth | seconds |\n|---|---|---|---|---|---|"
 TRANSACTIONS_HEADER = (
@@ -86,6 +86,7 @@ def describe_tiering(bounds: TieringBounds) -> str:
     """Return the table cells that describe a tiering configuration."""
     more = {
         "a repair": bounds.repairs > 0,
+        "a merge": bounds.merges > 0,
         "late responses": bounds.late_answers,
         "late DELETEs of manifests": bounds.late_collection,
         f"segments of {' and '.join(map(str, bounds.segment_sizes))}": len(set(bounds.segment_sizes)) > 1,

@@ -49,6 +49,7 @@ def without(**rules: object) -> Switches:
 SMALL = Bounds(epochs=3, log_length=2, records=2, tiered=1)
 LONGER = replace(SMALL, epochs=4)
 APPENDED = Bounds(epochs=3, log_length=2, records=1)
+MERGED = Bounds(epochs=2, log_length=3, records=3, tiered=3, merges=1)
 
 MUTANTS = (
     Mutant(
@@ -118,6 +119,18 @@ MUTANTS = (
         "objects are deleted only behind a manifest that does not name them any more",
         without(unreferenced_from=lambda sequence: 0),
         replace(SMALL, raises=1),
+    ),
+    Mutant(
+        "deletes-merged-objects-early",
+        "the inputs of a merge are deleted only after a manifest without them is confirmed",
+        without(unreferenced_from=lambda sequence: sequence),
+        MERGED,
+    ),
+    Mutant(
+        "scrubs-during-a-merge",
+        "during a merge, a scrub collects only objects of lower epochs",
+        Switches(scrubs_heed_merges=False),
+        replace(MERGED, scrubs=1, late_answers=True),
     ),
     Mutant(
         "writes-after-resuming",
