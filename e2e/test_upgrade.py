@@ -118,7 +118,7 @@ def test_the_new_operator_works_with_the_earlier_brokers_and_crds(
 
     # The earlier CRDs stay installed, because Helm does not upgrade them.
     outdated = wait_for(lambda: condition(demo.cluster(), "CrdsOutdated"), READY_S, "the check of the CRDs")
-    assert "Cluster.spec.retentionGracePeriod" in outdated["message"]
+    assert "Table.spec.serviceAccount" in outdated["message"]
     assert os.environ["E2E_PREVIOUS_IMAGE"] in condition(demo.cluster(), "ImageDiffers")["message"]
     assert condition(demo.cluster(), "Stalled")["status"] == "False"
 
