@@ -49,6 +49,8 @@ class Kind(StrEnum):
     """The broker lacks the keys or the users that it needs to authenticate clients."""
     DISK_STALLED = "DiskStalled"
     """A call to the volume has missed its deadline."""
+    SLOW_ACKNOWLEDGEMENTS = "SlowAcknowledgements"
+    """Many writes to the partitions that this broker leads are acknowledged late."""
     JOURNAL_UNAVAILABLE = "JournalUnavailable"
     """The volume is slow, and the journal keeps filling up or cannot be created."""
     INODES_LOW = "InodesLow"

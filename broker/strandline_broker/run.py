@@ -44,6 +44,7 @@ from strandline_broker.seams.loop_time import TimedSelector
 from strandline_broker.seams.randomness import system_random
 from strandline_broker.seams.system import read_boot_id
 from strandline_broker.seams.threads import SystemThreads, quick_switches
+from strandline_broker.seams.usage import process_usage
 from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import write_exit_reason
@@ -216,6 +217,7 @@ async def _run_broker(
         on_lost=fail,
         connection_limit=max_clients,
         loop_time=selector.measure,
+        usage=process_usage,
     )
     deferred_startup = _DeferredStartup(broker)
     starting = loop.create_task(broker.start(deferred_startup.begin, lease_thread))

@@ -183,6 +183,8 @@ class DiskThreads:
         """Loads the bytes that a fetch needs if they are not in the kernel's cache (`log.cold_reads`)."""
         self.trial_write_pool = threads.pool("disk-trials")
         """Writes the small test file with which `server.stall_watch` checks that the disk still responds."""
+        self.latency_trial_pool = threads.pool("disk-latency")
+        """Writes the small test file with which `server.slowness` measures the disk."""
         # The unfinished jobs of `run`, and those of `open_or_close_logs`.
         self._serial_jobs: set[asyncio.Future[object]] = set()
         self._opening_jobs: set[asyncio.Future[object]] = set()
@@ -236,6 +238,7 @@ class DiskThreads:
         self.verification.shutdown()
         self.reads.shutdown()
         self.trial_write_pool.shutdown()
+        self.latency_trial_pool.shutdown()
 
 
 def _ignore(error: OSError) -> None:

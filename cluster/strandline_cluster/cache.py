@@ -136,12 +136,12 @@ _CHECKSUM_BYTES: Final = 9
 # caller that falls further behind rebuilds everything.
 _CHANGES_MAX: Final = 4_096
 
-# All Lease fields except those that change with every renewal.
+# All Lease fields except those that change with every renewal, and the slow peers, which change no role.
 _lease_details: Final = operator.attrgetter(
     *(
         field.name
         for field in dataclasses.fields(BrokerLease)
-        if field.name not in ("renew_time", "resource_version", "stamp")
+        if field.name not in ("renew_time", "resource_version", "stamp", "slow_peers")
     )
 )
 

@@ -459,6 +459,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    SLOW_ACKNOWLEDGEMENTS = (
+        "SlowAcknowledgements",
+        "Check the named volume, CPU or network; if it is saturated, add capacity or reduce the load.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     JOURNAL_UNAVAILABLE = (
         "JournalUnavailable",
         "Check the broker's free space and offline logs, and give a busy volume more throughput.",

@@ -40,7 +40,7 @@ from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending, RequestHandler
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.wire import append_mirrored, cold
-from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
+from strandline_broker.wire.apis import PROBE_KEY, RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
 from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
@@ -163,6 +163,8 @@ class Dispatcher(RequestHandler):
         self._frame_handlers = frame_handlers(broker, self.errors)
         self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
         """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
+        self.on_probe: Callable[[RequestHeader, memoryview], bytes] | None = None
+        """Handles the requests with `PROBE_KEY`."""
         self.mirrored: FrameHandler | None = None
         """Handles AppendMirrored."""
         self._record_changes = partial(record_changes, broker, CommitSeries())
@@ -222,6 +224,8 @@ class Dispatcher(RequestHandler):
         api_key, version = header.api_key, header.api_version
         if api_key == RESTORE_POINT_KEY and connection.listener.internal and self.on_restore_point:
             return self.on_restore_point(header, frame)
+        if api_key == PROBE_KEY and connection.listener.internal and self.on_probe:
+            return self.on_probe(header, frame)
         if self.mirrored and (api_key, version) == _APPEND_MIRRORED:
             if connection.client_id is None:
                 connection.client_id = header.client_id

@@ -85,8 +85,11 @@ class Flusher:
         self._is_journal_busy = False
         # Counts the times that `_is_journal_busy` became true, also for groups that found the ring full.
         self._journal_rounds = 0
-        # The logs whose sync is queued or running.
-        self._syncing: set[Log] = set()
+        # The logs whose sync is queued or running, each with the loop time at which it was queued, oldest first.
+        self._syncing: dict[Log, float] = {}
+        self._longest_sync_s = 0.0
+        self.on_duration: Callable[[float], None] | None = None
+        """Called for each group with the seconds that its first sync was queued or running."""
         # Syncs that no thread has started. An item is one log's sync, or the syncs of all logs in a shared sync. The
         # threads share this deque, so it is never replaced.
         self._queue: deque[list[SyncWork]] = deque()
@@ -158,6 +161,7 @@ class Flusher:
         """Submit the requested direct syncs to threads."""
         requested, self._requested = self._requested, {}
         with_new_epochs: list[SyncWork] = []
+        now = self._loop.time()
         for log in requested:
             if log in self._syncing:
                 self._requested_again.add(log)
@@ -165,7 +169,7 @@ class Flusher:
             work = log.begin_sync()
             if work is None:
                 continue
-            self._syncing.add(log)
+            self._syncing[log] = now
             if work.is_small and self.journal is not None:
                 log.request_token(self.journal)
             # The only small file that a sync writes is the one with the leader epochs.
@@ -253,12 +257,13 @@ class Flusher:
         requested, self._requested_for_journal = self._requested_for_journal, {}
         group = self.journal.begin_group() if self.journal is not None else None
         works: list[SyncWork] = []
+        now = self._loop.time()
         for log in requested:
             work = log.begin_journaled_sync(group) if group is not None else None
             if work is None:
                 self._requested[log] = None
             else:
-                self._syncing.add(log)
+                self._syncing[log] = now
                 works.append(work)
         if group is not None and group.is_useful:
             self._executor.submit(partial(self._write_journal_group, group, works))
@@ -295,8 +300,10 @@ class Flusher:
         """Apply the results of finished syncs, call the callbacks and start the next syncs."""
         synced: list[Log] = []
         failed: list[Log] = []
+        if works:
+            self._record_duration(self._loop.time() - self._syncing[works[0].log])
         for work in works:
-            self._syncing.discard(work.log)
+            del self._syncing[work.log]
             has_succeeded = work.log.finish_sync(work)
             if has_succeeded:
                 synced.append(work.log)
@@ -313,6 +320,18 @@ class Flusher:
             self._on_synced(synced)
         self._start_if_needed()
         self._wake_drain()
+
+    def _record_duration(self, duration_s: float) -> None:
+        self._longest_sync_s = max(self._longest_sync_s, duration_s)
+        if self.on_duration is not None:
+            self.on_duration(duration_s)
+
+    def take_longest_sync_s(self) -> float:
+        """Return the longest duration of a sync since the last call, including the syncs that have not finished."""
+        longest_s, self._longest_sync_s = self._longest_sync_s, 0.0
+        if self._syncing:
+            return max(longest_s, self._loop.time() - next(iter(self._syncing.values())))
+        return longest_s
 
     @property
     def _is_busy(self) -> bool:

@@ -187,9 +187,13 @@ class LeaseKeeper:
         Retries while the store is unavailable. If the call is cancelled, the next renewal stores the change. Raises
         LeaseLost.
         """
+        self.amend(**changes)
+        await self._retry_while_unavailable(self._renew)
+
+    def amend(self, **changes: Any) -> None:
+        """Change fields of `BrokerLease`, which the next renewal stores."""
         assert not changes.keys() & {"broker_id", "incarnation", "generation", "uid", "cluster"}
         self._lease = dataclasses.replace(self._lease, **changes)
-        await self._retry_while_unavailable(self._renew)
 
     async def renew_once(self) -> None:
         """Renew immediately, without a retry. Raises Unavailable and LeaseLost."""

@@ -476,6 +476,25 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.transactions.markers.retries,
     ),
     _Row(
+        "strandline_acknowledgement_wait_seconds",
+        _HISTOGRAM,
+        "Time from the append of a batch to its acknowledgement. Quotas add nothing to it.",
+        lambda broker: _histogram(broker.replicas.write_waits.durations, 2),
+    ),
+    _Row(
+        "strandline_sync_duration_seconds",
+        _HISTOGRAM,
+        "Time to make a group of logs durable, directly or through the journal, including the wait for a thread.",
+        lambda broker: _histogram(broker.slowness.sync_durations, 2),
+    ),
+    _Row(
+        "strandline_peer_delay_seconds",
+        _GAUGE,
+        "Round trip of the last probe of another broker, plus that broker's trial write while its volume is in doubt.",
+        lambda broker: broker.slowness.peer_delays_s(),
+        "peer",
+    ),
+    _Row(
         "strandline_event_loop_delay_seconds",
         _HISTOGRAM,
         "How late a timer fired on the event loop, sampled 20 times a second. Requests wait as long.",

@@ -52,6 +52,7 @@ from strandline_broker.replica.opening import LogOpener, OpenResult, UnopenedLog
 from strandline_broker.replica.partition import Alignment, FlushMode, Partition, required_alignment
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.replica.roles import Role, RoleFacts, choose_role
+from strandline_broker.replica.write_waits import WriteWaits
 from strandline_cluster.formats import FORMAT_5
 from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_cluster.model import ReplicaRef, format_partitions
@@ -193,6 +194,7 @@ class ReplicaManager:
         self.old_logs = OldLogs(self._own_ref, self.reconcile_soon)
         self.damage_watcher = DamageWatcher()
         self.promotions = Promotions(clock)
+        self.write_waits = WriteWaits(clock)
         self.on_roles: Callable[[Collection[PartitionId]], None] = _ignore
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_store_update: Callable[[Collection[PartitionId]], None] = _ignore
@@ -805,6 +807,7 @@ class ReplicaManager:
             hidden=topic.deleting,
             unfit_epoch=replica.unfit_epoch,
             on_store_update=partial(self.on_store_update, (key,)),
+            waits=self.write_waits,
         )
         reported_end = replica.reported_end_or(0)
         # The open partition tracks both values from now on.

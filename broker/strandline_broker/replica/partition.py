@@ -58,6 +58,8 @@ from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.skips import Skips
 from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.replica.write_waits import WriteWaits
+from strandline_broker.seams.clock import SystemClock
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import HEADER_SIZE, NO_SEQUENCE, read_header
 from strandline_broker.wire.produce import ProduceResult
@@ -174,6 +176,7 @@ class Partition:
         "_staged",
         "_until_committed",
         "_until_synced",
+        "_waits",
         "alignment",
         "bytes_in",
         "bytes_out",
@@ -215,11 +218,13 @@ class Partition:
         hidden: bool = False,
         unfit_epoch: int = -1,
         on_store_update: Callable[[], None] | None = None,
+        waits: WriteWaits | None = None,
         probe: PartitionProbe[Partition] | None = None,
     ) -> None:
         """`high_watermark` is the last one known to this broker. `hidden` means that the topic is deleted but not purged.
 
         `on_store_update` is called when the leader has a change for the cluster store: see `request_store_update`.
+        `waits` receives the time that each write waits for its acknowledgement.
         """
         self.hidden = hidden
         self.topic = topic
@@ -263,6 +268,7 @@ class Partition:
 
         # The appends that `stage` has accepted and that the next `commit` writes.
         self._staged: list[PendingAppend] = []
+        self._waits = waits if waits is not None else WriteWaits(SystemClock())
         self.pending_appends = PendingAppends()
         """Appends that are written and wait to be acknowledged."""
         # Aliases that save an attribute lookup for every batch.
@@ -692,14 +698,19 @@ class Partition:
         # The original of a duplicate batch may already be committed, in which case the duplicate does not wait.
         high_watermark = self.high_watermark
         durable_end = self.log.synced_end if fsync else self.log.written_end
+        now = self._waits.clock.monotonic()
         for entry in staged:
             waiter, row, offset = entry
+            row.appended_at = now
             if waiter.acks == -1:
                 if offset <= high_watermark:
                     waiter.partition_done(row)
                 else:
                     self._until_committed.append(entry)
-            elif waiter.acks == 0 or offset <= durable_end:
+            elif waiter.acks == 0:
+                waiter.partition_done(row)
+            elif offset <= durable_end:
+                self._waits.add(0.0)
                 waiter.partition_done(row)
             else:
                 self._until_synced.append(entry)
@@ -714,15 +725,23 @@ class Partition:
 
     def synced(self) -> None:
         """Acknowledge the appends that are now complete. Called when a thread has advanced `replicated_end`."""
-        waiters = self._until_synced
-        synced_end = self.log.synced_end if self._fsync else self.log.written_end
-        while waiters and waiters[0][2] <= synced_end:  # the end offset of the oldest `PendingAppend`
-            waiter, row, _ = waiters.popleft()
-            waiter.partition_done(row)
+        if self._until_synced:
+            self._acknowledge(
+                self._until_synced, self.log.synced_end if self._fsync else self.log.written_end
+            )
         if self.is_leader:
             self.advance_high_watermark()
         elif self._on_synced is not None:
             self._on_synced()
+
+    def _acknowledge(self, waiters: deque[PendingAppend], end: int) -> None:
+        """Complete the appends in a queue up to the offset `end`."""
+        waits = self._waits
+        now = waits.clock.monotonic()
+        while waiters and waiters[0][2] <= end:  # the end offset of the oldest `PendingAppend`
+            waiter, row, _ = waiters.popleft()
+            waits.add(now - row.appended_at)
+            waiter.partition_done(row)
 
     def sync_failed(self) -> None:
         """Fail all pending appends, because unsynced records must never be acknowledged after a failed fsync."""
@@ -779,7 +798,10 @@ class Partition:
         # Normally only a fetch beyond the high watermark can advance it. But `advance_high_watermark` also notices when
         # all in-sync replicas have reached `initial_end`, and any fetch may complete that.
         if (log_end > self.high_watermark or leadership.initial_end >= 0) and leadership.counts(broker_id):
+            slow_before = self._waits.slow_count
             self.advance_high_watermark()
+            if self._waits.slow_count != slow_before:
+                self._waits.attribute(broker_id, self._waits.slow_count - slow_before)
         if self._delete_records_waiters:
             self._wake_delete_records()
         return leadership.may_change_isr(follower, self.high_watermark)
@@ -820,10 +842,7 @@ class Partition:
             # A transaction is *settled* once its marker is below the high watermark. The last stable offset may pass it
             # then.
             self.log.producers.settle_transactions(end)
-        waiters = self._until_committed
-        while waiters and waiters[0][2] <= end:  # the end offset of the oldest `PendingAppend`
-            waiter, row, _ = waiters.popleft()
-            waiter.partition_done(row)
+        self._acknowledge(self._until_committed, end)
         size = self.log.size_bytes
         arrived = size - self._size_at_high_watermark
         self._size_at_high_watermark = size

@@ -57,6 +57,7 @@ from strandline_broker.rollback.guarded_store import GuardedStore
 from strandline_broker.rollback.participant import Participant
 from strandline_broker.rollback.stamp import VolumeStamp
 from strandline_broker.seams.loop_time import LoopTime
+from strandline_broker.seams.usage import Usage
 from strandline_broker.server import certificate_watch, log_dirs
 from strandline_broker.server.bucket_services import BucketServices
 from strandline_broker.server.cleaning import CleaningService
@@ -79,6 +80,8 @@ from strandline_broker.server.registration import (
 )
 from strandline_broker.server.replication import Replication
 from strandline_broker.server.scrub import VolumeScrub
+from strandline_broker.server.slowness.vitals import VolumeTimer, WorkMeter
+from strandline_broker.server.slowness.watch import SlownessWatch
 from strandline_broker.server.stall_watch import StallWatch
 from strandline_broker.server.upkeep import Upkeep
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
@@ -145,6 +148,7 @@ class Broker:
         bucket: ObjectStore | None = None,
         connection_limit: int = INT_MAX,
         loop_time: Callable[[], LoopTime] = LoopTime,
+        usage: Callable[[], Usage] = Usage,
     ) -> None:
         """`boot_id` identifies the current kernel boot, and is empty if unknown.
 
@@ -153,7 +157,7 @@ class Broker:
 
         `connection_limit` caps `max.connections`, which admin clients can change at runtime.
 
-        `loop_time` measures the event loop. Without it, the broker reports no load.
+        `loop_time` measures the event loop, and `usage` the process. Without them, the broker reports no load.
 
         `on_lost` is called when the process must exit, because another process runs with the same broker id or because a
         log has lost records that other brokers rely on.
@@ -179,6 +183,7 @@ class Broker:
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
         self.loop_time = loop_time
+        self._usage = usage
         self._producer_ids = producer_ids(rng)
 
         # `start` creates these parts if the configuration enables them.
@@ -335,6 +340,7 @@ class Broker:
         self._create_guard()
         self._create_handlers()
         self._create_server()
+        self._create_slowness_watch()
         if self.tiering is not None:
             self._create_bucket_services(self.tiering)
         dynamic_config = DynamicConfig(
@@ -585,6 +591,21 @@ class Broker:
             self._advertised_hosts,
         )
 
+    def _create_slowness_watch(self) -> None:
+        self.slowness = SlownessWatch(
+            self.config.broker_id,
+            view=self.view,
+            replicas=self.replicas,
+            flusher=self.flusher,
+            loop_delay=self.loop_delay,
+            meter=WorkMeter(self._usage, self.server.metrics, self._loop.time()),
+            timer=VolumeTimer(self._disk, self.disk_threads.latency_trial_pool),
+            may_time_volume=lambda: self.config.flush == "Fsync" and self.storage.health.writable,
+            connect=self.replication.fetchers.connect,
+            announce=lambda peers: self._registration.set_slow_peers(peers),  # noqa: PLW0108 - it is created later
+        )
+        self._dispatcher.on_probe = self.slowness.handle_probe
+
     def _create_bucket_services(self, tiering: Tiering) -> None:
         services = BucketServices(
             self.config,
@@ -713,6 +734,9 @@ class Broker:
             is_writable=lambda: self.storage.health.writable,
             clock=self.clock,
         ).start(self.tasks)
+        self.tasks.keep(self.slowness.run)
+        self.tasks.keep(self.slowness.report_acknowledgements)
+        self.tasks.keep(self._registration.announce_slow_peers)
         config = self.config
         if config.ssl_certificate_file or config.tiering_ca_file or config.sasl_oauthbearer_ca_file:
             self.tasks.every(certificate_watch.CHECK_INTERVAL_S, self.certificates.check)

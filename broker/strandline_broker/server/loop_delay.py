@@ -15,6 +15,18 @@ class LoopDelay:
 
     def __init__(self) -> None:
         self.delays = Durations()
+        self._longest_s = 0.0
+        # The loop time of the next sample.
+        self._due_at = float("inf")
+
+    def longest_s(self, now: float) -> float:
+        """Return the longest delay since `take_longest_s`, including that of a sample that is overdue now."""
+        return max(self._longest_s, now - self._due_at)
+
+    def take_longest_s(self) -> float:
+        """Return the longest delay that was sampled since the last call."""
+        longest_s, self._longest_s = self._longest_s, 0.0
+        return longest_s
 
     async def run(self) -> None:
         """Sample until cancelled."""
@@ -24,8 +36,11 @@ class LoopDelay:
         # A callback needs one loop iteration per sample, and `asyncio.sleep` would need two.
         def sample() -> None:
             nonlocal timer
-            self.delays.add(max(loop.time() - timer.when(), 0.0))
+            delay_s = max(loop.time() - timer.when(), 0.0)
+            self.delays.add(delay_s)
+            self._longest_s = max(self._longest_s, delay_s)
             timer = loop.call_later(SAMPLE_INTERVAL_S, sample)
+            self._due_at = timer.when()
 
         timer = loop.call_later(SAMPLE_INTERVAL_S, sample)
         try:

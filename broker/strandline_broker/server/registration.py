@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.endpoints import Advertised
     from strandline_broker.server.volume import Volume
+    from strandline_cluster.model.slow_peers import SlowPeer
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
 
@@ -177,6 +178,7 @@ class Registration:
         `certificate` identifies this broker to other brokers, and is empty without inter-broker TLS.
         """
         self._on_lost = on_lost
+        self._slow_peers_changed = asyncio.Event()
         self.keeper = LeaseKeeper(
             store,
             BrokerLease(
@@ -225,6 +227,19 @@ class Registration:
         if summary != self.keeper.lease.stuck_transactions:
             with contextlib.suppress(LeaseLost):
                 await self.keeper.update(stuck_transactions=summary)
+
+    def set_slow_peers(self, slow_peers: tuple[SlowPeer, ...]) -> None:
+        """Replace the slow peers at once, so that no renewal stores an outdated report after an outage of the store."""
+        self.keeper.amend(slow_peers=slow_peers)
+        self._slow_peers_changed.set()
+
+    async def announce_slow_peers(self) -> None:
+        """Renew the Lease early after each call of `set_slow_peers`, until cancelled."""
+        while True:
+            await self._slow_peers_changed.wait()
+            self._slow_peers_changed.clear()
+            with contextlib.suppress(LeaseLost, Unavailable):  # the regular renewals retry and report it
+                await self.keeper.renew_once()
 
     async def announce_wait_over(self) -> None:
         """Publish that removals from the bucket no longer wait, so that a broker that restarts need not wait either."""

@@ -98,7 +98,15 @@ class ProduceResult:
     Use `new_result` to create one. The class has no `__init__`, so that the produce handler can save that call.
     """
 
-    __slots__ = ("append_time_ms", "base_offset", "error_code", "index", "log_start_offset", "rejection")
+    __slots__ = (
+        "append_time_ms",
+        "appended_at",
+        "base_offset",
+        "error_code",
+        "index",
+        "log_start_offset",
+        "rejection",
+    )
 
     index: int
     error_code: int
@@ -109,6 +117,8 @@ class ProduceResult:
     log_start_offset: int
     rejection: Rejection | None
     """The details that accompany `error_code`, or None if there are none."""
+    appended_at: float
+    """The monotonic time at which the batch was written. It is set only then, and is not sent to the client."""
 
     def fail(self, error_code: int) -> None:
         """Report an error instead of the batch's offset and append time."""

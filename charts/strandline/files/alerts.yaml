@@ -187,6 +187,15 @@ groups:
           summary: "The volume of broker {{ $labels.instance }} is running out of inodes"
           description: "Writes stop when no file can be created, even if bytes are free. Enlarge the volume."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#inodeslow
+      - alert: StrandlineSlowAcknowledgements
+        expr: sum by (namespace, instance) (strandline_problems{reason="SlowAcknowledgements"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Many writes to broker {{ $labels.instance }} take over 500 ms"
+          description: "status.problems of the Cluster names the slow volume, event loop or follower."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#slowacknowledgements
       - alert: StrandlineNoRoomForReplica
         expr: sum by (namespace, instance) (strandline_problems{reason="NoRoomForReplica"}) > 0
         for: 10m

@@ -26,7 +26,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, FORMAT_8, released_format
+from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, FORMAT_8, FORMAT_9, released_format
 from strandline_cluster.model.lost_slices import (
     ANNOTATION_LOST_SLICES,
     NO_LOSSES,
@@ -36,6 +36,12 @@ from strandline_cluster.model.lost_slices import (
 from strandline_cluster.model.names import lease_name
 from strandline_cluster.model.objects import GROUP, LABEL_CLUSTER, LEASE, Object, new_object
 from strandline_cluster.model.recovery import FrozenView
+from strandline_cluster.model.slow_peers import (
+    ANNOTATION_SLOW_PEERS,
+    SlowPeer,
+    format_slow_peers,
+    parse_slow_peers,
+)
 from strandline_cluster.model.storage_report import EMPTY_STORAGE_REPORT, StorageReport
 
 ANNOTATION_BROKER_ID: Final = f"{GROUP}/broker-id"
@@ -155,6 +161,8 @@ class BrokerLease:
     # After all brokers were down, they wait before they remove objects from the bucket, in case this cluster is a clone
     # whose original still uses them. True once that wait is over for this incarnation (design section 11.7).
     has_waited: bool = False
+    # The other brokers that this one finds slow or cannot reach.
+    slow_peers: tuple[SlowPeer, ...] = ()
     # The name of the Cluster.
     cluster: str = ""
     # How long the broker counts as alive after a renewal.
@@ -207,6 +215,7 @@ class BrokerLease:
         frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
         default_factor = annotations.get(ANNOTATION_DEFAULT_FACTOR) if format_version >= FORMAT_8 else None
         losses = annotations.get(ANNOTATION_LOST_SLICES) if format_version >= FORMAT_8 else None
+        slow_peers = annotations.get(ANNOTATION_SLOW_PEERS) if format_version >= FORMAT_9 else None
         return cls(
             broker_id=int(annotations[ANNOTATION_BROKER_ID]),
             incarnation=incarnation,
@@ -233,6 +242,7 @@ class BrokerLease:
             default_replication_factor=int(default_factor or 0),
             losses=parse_loss_report(losses or ""),
             has_waited=format_version >= FORMAT_8 and annotations.get(ANNOTATION_HAS_WAITED) == "true",
+            slow_peers=parse_slow_peers(slow_peers or ""),
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
             acquire_time=spec.get("acquireTime") or "",
@@ -271,6 +281,7 @@ class BrokerLease:
             ANNOTATION_DEFAULT_FACTOR: str(self.default_replication_factor or ""),
             ANNOTATION_LOST_SLICES: self.losses.to_annotation(),
             ANNOTATION_HAS_WAITED: "true" if self.has_waited else "",
+            ANNOTATION_SLOW_PEERS: format_slow_peers(self.slow_peers),
         }
 
     def spec_object(self) -> dict[str, Any]:

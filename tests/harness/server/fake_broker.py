@@ -12,10 +12,11 @@ from tests.harness.manual_clock import ManualClock
 from strandline_broker.coordinator.losses import LossReport
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.close_causes import ListenerOutcomes
-from strandline_broker.net.metrics import NetMetrics
+from strandline_broker.net.metrics import Durations, NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.seams.disk import Inodes
+from strandline_broker.replica.write_waits import WriteWaits
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
@@ -57,6 +58,7 @@ class Replicas(list[Any]):
         self.not_open: list[tuple[str, int, str]] = []
         self.has_retired = False
         self.hidden_count = 0
+        self.write_waits = WriteWaits(ManualClock())
 
     def unopened(self) -> Iterator[tuple[str, int, str]]:
         return iter(self.not_open)
@@ -94,6 +96,7 @@ def fake_broker(*partitions: Any) -> Any:
         flusher=SimpleNamespace(groups=9, journal_groups=4, journaled_syncs=7),
         loop_delay=LoopDelay(),
         loop_time=lambda: LoopTime(10.0, 2.5),
+        slowness=SimpleNamespace(sync_durations=Durations(), peer_delays_s=lambda: {"1": 0.25}),
         file_worker=SimpleNamespace(pending=0),
         logs=SimpleNamespace(
             cold_reads=SimpleNamespace(finished_loads=0, pending=0), spares=SimpleNamespace(misses=0)

@@ -1,0 +1,96 @@
+"""Sends and encodes *probes*, the requests with which a broker fetches another broker's vitals.
+
+A probe has Strandline's own API key, `PROBE_KEY`, which only the inter-broker listener serves. It uses a connection of its
+own, so it never waits for a fetch. The receiver's event loop responds at once. `docs/formats.md` has the layout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.net.peers import PeerError
+from strandline_broker.server.slowness.vitals import Vitals, Work
+from strandline_broker.wire.apis import PROBE_KEY
+from strandline_broker.wire.primitives import INT32
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.server.slowness.peers import PeerHistory
+
+logger = logging.getLogger(__name__)
+
+_VITALS: Final = struct.Struct(">5d")
+_TIMEOUT_S: Final = 3.0
+"""After this time, a probe is repeated on a new connection, because TCP retransmits ever more rarely on the old one."""
+
+
+def decode_sender(body: memoryview) -> int:
+    """Return the id of the broker that has sent a probe. Raises DecodeError."""
+    if len(body) < INT32.size:
+        raise DecodeError("a probe lacks the id of its sender")
+    return int(INT32.unpack_from(body)[0])
+
+
+def encode_response(correlation_id: int, vitals: Vitals) -> bytes:
+    """Return the complete response frame."""
+    payload = INT32.pack(correlation_id) + _VITALS.pack(vitals.volume_s, vitals.loop_delay_s, *vitals.work)
+    return INT32.pack(len(payload)) + payload
+
+
+def _decode_vitals(body: memoryview) -> Vitals:
+    if len(body) < _VITALS.size:
+        raise PeerError("the response to a probe is too short")
+    volume_s, loop_delay_s, *work = _VITALS.unpack_from(body)
+    return Vitals(volume_s, loop_delay_s, Work(*work))
+
+
+class Prober:
+    """Probes one peer, and records the responses in `history`."""
+
+    def __init__(
+        self, own_id: int, history: PeerHistory, connect: Callable[[int], Awaitable[PeerConnection]]
+    ) -> None:
+        self.history = history
+        self._request = INT32.pack(own_id)
+        self._connect = connect
+        self._connection: PeerConnection | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._timeout_at = 0.0
+
+    def tick(self, group: asyncio.TaskGroup, now: float) -> None:
+        """Send a probe in a task of `group`, unless one is in flight and has not timed out. `now` is the loop's time."""
+        if self._task is not None and not self._task.done():
+            if now < self._timeout_at:
+                return
+            self.close()
+        self._timeout_at = now + _TIMEOUT_S
+        self.history.note_sent(now)
+        self._task = group.create_task(self._probe())
+
+    def close(self) -> None:
+        """Cancel the probe in flight, and close the connection."""
+        if self._task is not None:
+            self._task.cancel()
+        self._disconnect()
+
+    async def _probe(self) -> None:
+        try:
+            if self._connection is None:
+                self._connection = await self._connect(self.history.broker_id)
+            vitals = _decode_vitals(await self._connection.request(PROBE_KEY, 0, self._request))
+        except PeerError as error:
+            logger.debug("a probe of broker %d failed: %s", self.history.broker_id, error)
+            self._disconnect()
+        else:
+            self.history.note_response(vitals, asyncio.get_running_loop().time())
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

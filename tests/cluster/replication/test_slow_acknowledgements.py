@@ -1,0 +1,57 @@
+"""Leaders report writes that succeed late, and name the cause."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness.timed_cluster import run_timed
+from tests.simulation.sickness import sick
+
+from strandline_broker.server import registration
+from strandline_broker.server.slowness import vitals
+from strandline_cluster.formats import FORMAT_8
+
+VOLUME, LOOP = "the volume of broker 1 is slow", "the event loop of broker 1 is slow"
+
+
+@pytest.mark.parametrize(("sickness", "cause"), [("volume-500ms", VOLUME), ("starved", LOOP)])
+def test_the_leader_and_the_follower_are_named_until_the_fault_ends(sickness, cause):
+    async def scenario(timed):
+        with sick(sickness, timed.nodes[1]):
+            await asyncio.sleep(25)
+            assert timed.slow_acknowledgements() == {}
+            await asyncio.sleep(30)
+            assert timed.slow_acknowledgements() == {0: f"they wait for follower 1, and {cause}", 1: cause}
+        await asyncio.sleep(75)
+        assert timed.slow_acknowledgements() == {}
+
+    run_timed(scenario, brokers=2, interval_s=1.0)
+
+
+def test_a_healthy_cluster_is_measured_without_trial_writes(monkeypatch):
+    trials = []
+    monkeypatch.setattr(vitals, "write_trial", lambda *args: trials.append(args))
+
+    async def scenario(timed):
+        await asyncio.sleep(5)
+        broker = timed.nodes[0].broker
+        delays_s = broker.slowness.peer_delays_s()
+        assert delays_s.keys() == {"1", "2"}
+        assert all(0 < delay_s < 0.01 for delay_s in delays_s.values())
+        for durations in (broker.replicas.write_waits.durations, broker.slowness.sync_durations):
+            assert 0 < durations.total_s / sum(durations.counts) < 0.02
+        assert not trials
+
+    run_timed(scenario)
+
+
+def test_no_probe_is_sent_while_a_broker_has_an_older_version(monkeypatch):
+    async def scenario(timed):
+        await timed.nodes[2].stop()
+        monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_8)
+        timed.nodes[2].start()
+        await asyncio.sleep(5)
+        assert [node.broker.slowness.peer_delays_s() for node in timed.nodes] == [{}, {}, {}]
+
+    run_timed(scenario)
