@@ -38,6 +38,7 @@ FAULT_S = 45.0
 AFTERMATH_S = 25.0
 # A pause of this length is an outage, although the clients' retries hide it.
 STALL_S = 8.0
+DEMOTION_S = 20.0
 
 
 class StatusLog:
@@ -213,7 +214,26 @@ def test_the_documented_exemption_covers_what_a_failover_writes(cluster: Demo, t
         assert all(map(is_writable, ("leases", "partitionsets", "clusterstates")))
 
 
+def test_a_broker_that_is_cut_from_its_peers_is_demoted(cluster: Demo, hooks: Hooks) -> None:
+    cluster.patch({"config": {"slow.broker.demotion.enable": "true"}})
+    victim = _prepare(cluster, topic_count=10)
+    peers = [pod.ip for pod in cluster.brokers() if pod.name != victim.name]
+    with (
+        writing(cluster.outside(), TOPIC, PARTITIONS) as writers,
+        _cut(hooks, "cut-pods", victim.node, *peers),
+        StatusLog(cluster) as status,
+    ):
+        _wait_for_failover(cluster, victim, DEMOTION_S)
+        writers.wait_for_progress()
+        writers.assert_no_gap(status.began, DEMOTION_S)
+        status.sleep_until(DEMOTION_S + 5)
+    status.assert_named("BrokerDemoted", f"the network of broker {victim.broker_id}")
+
+
 def test_new_clients_start_while_a_broker_is_cut_from_its_peers(cluster: Demo, hooks: Hooks) -> None:
+    cluster.patch(
+        {"config": {"slow.broker.demotion.enable": "false"}}
+    )  # A demotion would keep the peers ready.
     victim = _prepare(cluster, topic_count=10)
     peers = [pod.ip for pod in cluster.brokers() if pod.name != victim.name]
     of_peers = sorted(set(PARTITIONS) - set(cluster.led_by(TOPIC, victim.broker_id)))
@@ -229,6 +249,7 @@ def test_new_clients_start_while_a_broker_is_cut_from_its_peers(cluster: Demo, h
             socket.create_connection((service.spec.cluster_ip, 9092), timeout=5).close()
         status.sleep_until(FAULT_S)
     status.assert_named("LeaderUnreachable", f"cannot fetch from broker {victim.broker_id}")
+    cluster.patch({"config": {"slow.broker.demotion.enable": None}})
 
 
 def _assert_slow_failover(

@@ -1645,7 +1645,7 @@ spec:
                     accept sizes (64MiB, 1GB). Quote true, false and fractions. Cluster-wide settings also go here:
                     offsets.topic.num.partitions and offsets.topic.segment.bytes (new clusters only),
                     offsets.topic.replication.factor (default 3, limited by the number of brokers),
-                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, and
+                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, slow.broker.demotion.enable, and
                     reassignment.max.partitions (concurrent partition moves).
                   type: object
                   maxProperties: 64
@@ -1672,9 +1672,9 @@ spec:
                         'transaction.state.log.segment.bytes', 'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable'])
+                        'leader.imbalance.check.interval.seconds', 'slow.broker.demotion.enable',
+                        'load.imbalance.window.seconds', 'reassignment.max.partitions', 'cluster.max.partitions',
+                        'broker.max.partitions', 'auto.create.topics.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1697,20 +1697,20 @@ spec:
                         'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
-                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
-                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
-                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
-                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
-                        'leader.replication.throttled.replicas or leader.imbalance.check.interval.seconds', 'loca':
-                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
-                        max.decompressed.message.bytes or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
-                        message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
-                        or min.compaction.lag.ms or min.insync.replicas', 'prea': 'preallocate', 'remo':
-                        'remote.copy.lag.bytes or remote.copy.lag.ms or remote.log.copy.disable or
-                        remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
+                        'leader.imbalance.check.interval.seconds', 'slow.broker.demotion.enable',
+                        'load.imbalance.window.seconds', 'reassignment.max.partitions', 'cluster.max.partitions',
+                        'broker.max.partitions', 'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k +
+                        [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or
+                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'file':
+                        'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms', 'foll':
+                        'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
+                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas or
+                        leader.imbalance.check.interval.seconds', 'loca': 'local.retention.bytes or local.retention.ms',
+                        'max.': 'max.compaction.lag.ms or max.decompressed.message.bytes or max.message.bytes', 'mess':
+                        'message.timestamp.after.max.ms or message.timestamp.before.max.ms or message.timestamp.type',
+                        'min.': 'min.cleanable.dirty.ratio or min.compaction.lag.ms or min.insync.replicas', 'prea':
+                        'preallocate', 'remo': 'remote.copy.lag.bytes or remote.copy.lag.ms or remote.log.copy.disable
+                        or remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
                         retention.ms', 'segm': 'segment.bytes or segment.index.bytes or segment.jitter.ms or
                         segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs': 'offsets.topic.num.partitions or
                         offsets.topic.replication.factor or offsets.topic.segment.bytes', 'tran':
@@ -1719,10 +1719,10 @@ spec:
                         'share.coordinator.state.topic.num.partitions or
                         share.coordinator.state.topic.replication.factor or share.coordinator.state.topic.min.isr or
                         share.coordinator.state.topic.segment.bytes', 'auto': 'auto.leader.rebalance.enable or
-                        auto.create.topics.enable', 'load': 'load.imbalance.window.seconds', 'reas':
-                        'reassignment.max.partitions', 'clus': 'cluster.max.partitions', 'brok':
-                        'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
-                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        auto.create.topics.enable', 'slow': 'slow.broker.demotion.enable', 'load':
+                        'load.imbalance.window.seconds', 'reas': 'reassignment.max.partitions', 'clus':
+                        'cluster.max.partitions', 'brok': 'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p))
+                        ? ' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -2332,6 +2332,14 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         leader.imbalance.check.interval.seconds: write a whole number; at least 1 and at most 86400
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('slow.broker.demotion.enable' in self) ||
+                        [string(self['slow.broker.demotion.enable']).replace(' ', '')].all(x, x.lowerAscii() in ['true',
+                        'false'])
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        slow.broker.demotion.enable: write true or false, in quotes
                     - rule: >-
                         oldSelf.orValue({}) == self || !('load.imbalance.window.seconds' in self) ||
                         [string(self['load.imbalance.window.seconds']).replace(' ', '')].all(x,
@@ -6058,6 +6066,65 @@ data:
               "legendFormat": "{{instance}}"
             }
           ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {"id": 30, "type": "row", "title": "Slow brokers", "collapsed": false, "gridPos": {"h": 1, "w": 24, "x": 0, "y": 48}, "panels": []},
+        {
+          "id": 31,
+          "type": "timeseries",
+          "title": "Acknowledgement wait, 99th percentile",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 6, "x": 0, "y": 49},
+          "fieldConfig": {"defaults": {"unit": "s", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "histogram_quantile(0.99, sum by (instance, le) (rate(strandline_acknowledgement_wait_seconds_bucket{job=~\"$job\"}[$__rate_interval])))",
+              "legendFormat": "{{instance}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 32,
+          "type": "timeseries",
+          "title": "Sync duration, 99th percentile",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 6, "x": 6, "y": 49},
+          "fieldConfig": {"defaults": {"unit": "s", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "histogram_quantile(0.99, sum by (instance, le) (rate(strandline_sync_duration_seconds_bucket{job=~\"$job\"}[$__rate_interval])))",
+              "legendFormat": "{{instance}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 33,
+          "type": "timeseries",
+          "title": "Delay that peers measure",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 6, "x": 12, "y": 49},
+          "fieldConfig": {"defaults": {"unit": "s", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "min by (peer) (strandline_peer_delay_seconds{job=~\"$job\"})",
+              "legendFormat": "broker {{peer}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 34,
+          "type": "timeseries",
+          "title": "Demoted brokers",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 6, "x": 18, "y": 49},
+          "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
+          "targets": [{"refId": "A", "expr": "max by (instance) (strandline_broker_demoted{job=~\"$job\"})", "legendFormat": "{{instance}}"}],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
         }
       ]

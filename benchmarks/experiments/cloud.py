@@ -12,6 +12,7 @@ from pathlib import Path
 
 from benchmarks import cpu, processes
 from benchmarks.clusters import BROKERS, Cluster
+from benchmarks.demotions import stored_demotion
 from benchmarks.disturbance import slow_volume
 from benchmarks.disturbance.children import wait_until
 from benchmarks.disturbance.slow_volume import Device
@@ -97,11 +98,18 @@ def measure(
                     _run_load(clients, load, workspace.seconds(_LOAD_WARM_UP_S))
                     with _new_restore_points(bucket) as points:
                         values |= _measure_load(cluster, devices, clients, load, measured_s)
+                if not system.is_kafka:
+                    values[f"{load.name}_demotions"] = _count_demotions(cluster)
                 if point_interval_s:
                     values[f"{load.name}_points"] = len(points)
         except (LoadError, BrokerFailedError, OSError) as error:
             raise IncompleteError(values) from error
     return values
+
+
+def _count_demotions(cluster: Cluster) -> int:
+    demotion = stored_demotion(cluster.data_directory(0).parents[1])
+    return demotion.number if demotion is not None else 0
 
 
 def production_settings(build: Path | None) -> dict[str, str]:
@@ -213,6 +221,7 @@ def _rows(name: str) -> tuple[Row, ...]:
         Row(f"{name}_iops", f"{name}: requests to each volume", "IOPS"),
         Row(f"{name}_writes", f"{name}: writes to each volume", "per record"),
         Row(f"{name}_journals", f"{name}: volumes with a journal", "of 3"),
+        Row(f"{name}_demotions", f"{name}: demotions since the start", "count"),
         Row(f"{name}_points", f"{name}: completed restore points", "count"),
     )
 

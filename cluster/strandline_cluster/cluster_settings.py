@@ -39,6 +39,7 @@ SHARE_STATE_MIN_ISR = "share.coordinator.state.topic.min.isr"
 SHARE_STATE_SEGMENT_BYTES = "share.coordinator.state.topic.segment.bytes"
 AUTO_LEADER_REBALANCE = "auto.leader.rebalance.enable"
 LEADER_IMBALANCE_CHECK_INTERVAL = "leader.imbalance.check.interval.seconds"
+SLOW_BROKER_DEMOTION = "slow.broker.demotion.enable"
 LOAD_WINDOW = "load.imbalance.window.seconds"
 REASSIGNMENT_MAX_PARTITIONS = "reassignment.max.partitions"
 MAX_PARTITIONS = "cluster.max.partitions"
@@ -170,6 +171,12 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
             documentation=(
                 "How long all brokers must be stable before leadership moves back to the preferred replicas."
             ),
+        ),
+        ConfigKey(
+            SLOW_BROKER_DEMOTION,
+            ConfigType.BOOLEAN,
+            "true",
+            "Whether a broker that is much slower than the others gives up its leaderships and leaves the ISRs.",
         ),
         _setting(
             LOAD_WINDOW,

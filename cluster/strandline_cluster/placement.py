@@ -186,8 +186,8 @@ def new_partition(
     alive = [broker_id for broker_id in replicas if broker_id in brokers and brokers[broker_id].incarnation]
     if not alive:
         raise NotEnoughBrokers(f"none of the brokers {list(replicas)} is alive")
-    # Prefer a leader that is not draining, because a draining broker is giving up its leaderships.
-    leader = next((broker_id for broker_id in alive if not brokers[broker_id].draining), alive[0])
+    # Prefer a leader that is neither draining nor demoted, because such a broker is giving up its leaderships.
+    leader = min(alive, key=lambda broker_id: brokers[broker_id].election_rank)
     assert leader != NO_LEADER
     return PartitionState(
         replicas=tuple(replicas),

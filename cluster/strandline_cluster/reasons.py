@@ -111,6 +111,11 @@ class Reason(StrEnum):
     )
     PARTITIONS_OFFLINE = "PartitionsOffline", "Start the broker that has an in-sync replica.", Effect.WAITING
     PARTITIONS_LOST = "PartitionsLost", "Accept the write-back that the Cluster offers.", Effect.BLOCKED
+    BROKER_DEMOTED = (
+        "BrokerDemoted",
+        "Repair or replace its volume or node. To drain another node first, set slow.broker.demotion.enable to false.",
+        Effect.WARNING,
+    )
     API_SERVER_UNREACHABLE = (
         "ApiServerUnreachable",
         "Check the broker's log, and the network between its node and the API server.",

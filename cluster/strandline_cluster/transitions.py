@@ -15,6 +15,8 @@ result with `patches`, which tests the original epochs, so that only one of two 
   (broker, generation) pairs. A log is *intact* if its broker still has the listed generation, and otherwise *replaced*.
 - An *incarnation* is one run of a broker's process. A restart changes it, even if the log is intact.
 - A *draining* broker is shutting down or cannot write to its disk, so partitions should stop depending on it.
+- A *demoted* broker is much slower than the others. It leads only if no healthy ISR member can, and stays out of each ISR
+  that has enough healthy members without it (`is_kept_out`).
 - A *disconnected* broker runs, but its Lease has expired. It serves its last roles, and may not learn of new ones.
 - The *bucket* is the object storage to which leaders upload records. A partition is *recovering* while the bucket may have
   records that its leader lacks.
@@ -315,8 +317,32 @@ def shrink_isr(
     return with_isr(state, members, min_isr=min_isr, rules=rules)
 
 
+def demotion_floor(min_isr: int, state: PartitionState) -> int:
+    """Return how many healthy members an ISR needs to spare a demoted broker. Records always keep a second copy."""
+    return max(2, effective_min_isr(min_isr, state))
+
+
+def is_kept_out(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
+    """Whether a broker is demoted, and the ISR can spare it."""
+    if broker_id not in live or not live[broker_id].demoted:
+        return False
+    healthy = [
+        ref for ref in state.isr if generation_matches(ref, live) and not live[ref.broker_id].election_rank
+    ]
+    return len(healthy) >= demotion_floor(min_isr, state)
+
+
+def awaits_demoted(state: PartitionState, *, live: Live, min_isr: int) -> bool:
+    """Whether a demoted replica is outside an ISR that needs it. Draining members stay until it has rejoined."""
+    for broker_id in state.replicas:
+        broker = live.get(broker_id)
+        if broker is not None and broker.demoted and not broker.draining and broker_id not in state.isr_ids:
+            return not is_kept_out(state, broker_id, live=live, min_isr=min_isr)
+    return False
+
+
 def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...]:
-    """Return the draining followers that can leave the ISR without taking it below the minimum.
+    """Return the draining and demoted followers that can leave the ISR without taking it below the minimum.
 
     The leader removes them while they still replicate (`shrink_isr`), so that no write waits for them when they stop. A
     draining leader removes none, because one of them will succeed it, and because a cluster that stops entirely should keep
@@ -328,9 +354,11 @@ def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> t
     leaving = [
         broker_id
         for broker_id, _ in state.isr
-        if broker_id != state.leader and broker_id in live and live[broker_id].draining
+        if broker_id != state.leader
+        and broker_id in live
+        and (live[broker_id].draining or is_kept_out(state, broker_id, live=live, min_isr=min_isr))
     ]
-    if not leaving:
+    if not leaving or awaits_demoted(state, live=live, min_isr=min_isr):
         return ()
     members_above_minimum = max(0, len(state.isr) - effective_min_isr(min_isr, state))
     return tuple(leaving[:members_above_minimum])
@@ -370,6 +398,7 @@ def may_join_isr(
         follower.broker_id in state.replicas
         and broker is not None
         and not broker.draining
+        and not is_kept_out(state, follower.broker_id, live=live, min_isr=min_isr)
         and rules.fetched_in_epoch(follower, state.leader_epoch)
         and rules.generation_is_current(follower, live)
         and rules.has_caught_up(follower, high_watermark, epoch_start)
@@ -464,8 +493,8 @@ def elect(
     3. A sole ISR member that may have lost records, if the user has accepted that risk (`may_lead_after_data_loss`).
     4. Any replica, if unclean elections are allowed or the partition is being restored from the bucket.
 
-    Without a candidate, the partition goes offline. A draining leader hands over to an ISR member that is not draining, and
-    keeps leading if there is none.
+    Without a candidate, the partition goes offline. A draining or demoted leader hands over to an ISR member with a lower
+    `election_rank`, and keeps leading if there is none. The exception is `_is_stranded`.
 
     The options are:
 
@@ -478,11 +507,11 @@ def elect(
       recovering.
     """
     election = _elect_in_sync(state, live, rules, prefer_first=prefer_first)
-    if election is not None:
+    if election is not None and not _is_stranded(election.state, live, rules):
         return election
     eligible = _candidates(state, state.elr, live, rules)
     if eligible:
-        leader = next((broker for broker in eligible if not broker.draining), eligible[0])
+        leader = _best(eligible)
         # The last ISR members stay eligible, because the high watermark has not advanced without them.
         lost = replaced_logs(state, live, rules)
         only_leader_in_sync = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
@@ -505,38 +534,48 @@ def elect(
     return Election(depose(state), ElectionResult.OFFLINE)
 
 
+def _is_stranded(state: PartitionState, live: Live, rules: Rules) -> bool:
+    """Whether an unreachable leader is alone in the ISR, and a healthy ELR member can replace it as if it were dead.
+
+    A leader that is only slow stays, because its followers will rejoin, and its `acks=1` records would be lost.
+    """
+    if not live[state.leader].unreachable or len(state.isr) > 1:
+        return False
+    return any(not broker.election_rank for broker in _candidates(state, state.elr, live, rules))
+
+
+def _best(candidates: Sequence[BrokerIdentity]) -> BrokerIdentity:
+    """Return the first candidate with the lowest `election_rank`."""
+    return min(candidates, key=lambda broker: broker.election_rank)
+
+
 def _elect_in_sync(state: PartitionState, live: Live, rules: Rules, *, prefer_first: bool) -> Election | None:
     """Keep the leader or elect another ISR member. Return None if no member can lead."""
     is_leader_valid = has_valid_leader(state, live, rules)
-    if is_leader_valid and not live[state.leader].draining and not prefer_first:
+    if is_leader_valid and not live[state.leader].election_rank and not prefer_first:
         return Election(state, ElectionResult.UNCHANGED)
     in_sync = _candidates(state, state.isr, live, rules)
-    staying = [broker for broker in in_sync if not broker.draining]
     if is_leader_valid:
-        successor = _successor_of_valid_leader(state, live, staying, prefer_first=prefer_first)
+        successor = _successor_of_valid_leader(state, live, in_sync, prefer_first=prefer_first)
         if successor is None or successor.broker_id == state.leader:
             return Election(state, ElectionResult.UNCHANGED)
         return Election(_led_by(state, successor, rules), ElectionResult.IN_SYNC)
     if not in_sync:
         return None
-    leader = staying[0] if staying else in_sync[0]
-    return Election(_led_by(state, leader, rules), ElectionResult.IN_SYNC)
+    return Election(_led_by(state, _best(in_sync), rules), ElectionResult.IN_SYNC)
 
 
 def _successor_of_valid_leader(
-    state: PartitionState, live: Live, staying: Sequence[BrokerIdentity], *, prefer_first: bool
+    state: PartitionState, live: Live, in_sync: Sequence[BrokerIdentity], *, prefer_first: bool
 ) -> BrokerIdentity | None:
     """Return the broker that should lead although the leader is valid, if any.
 
-    `staying` holds the ISR members that can lead and are not draining, in replica order.
+    `in_sync` holds the ISR members that can lead, including the leader, in replica order.
     """
-    if prefer_first:
-        for broker in staying:
-            if broker.broker_id == state.replicas[0]:
-                return broker
-    if staying and live[state.leader].draining:
-        return staying[0]
-    return None
+    best = _best(in_sync)
+    if prefer_first and best.broker_id == state.replicas[0] and not best.election_rank:
+        return best
+    return best if best.election_rank < live[state.leader].election_rank else None
 
 
 def react(
@@ -658,10 +697,10 @@ def renew_epoch(
 def hand_over(state: PartitionState, successor: int, *, live: Live, rules: Rules = RULES) -> PartitionState:
     """Make `successor` the leader. The former leader stays in the ISR.
 
-    The same state is returned unless `successor` is a live ISR member with an intact log that is not draining.
+    The state is unchanged unless `successor` is a live ISR member with an intact log, and neither draining nor demoted.
     """
     for broker in _candidates(state, state.isr, live, rules):
-        if broker.broker_id == successor and not broker.draining:
+        if broker.broker_id == successor and not broker.election_rank:
             return _led_by(state, broker, rules)
     return state
 
@@ -739,7 +778,7 @@ def _unclean_candidates(
         key=lambda broker: (
             broker.broker_id in state.adding,
             broker.broker_id in replaced_ids,
-            broker.draining,
+            broker.election_rank,
         ),
     )
 
@@ -902,11 +941,13 @@ def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, ru
 
     Until then the old replicas may be the only copies besides a new one. Target brokers that are down or draining are not
     awaited, as long as the target meets the minimum ISR, capped at its size. Dropping the old replicas therefore never
-    makes a writable partition unwritable.
+    makes a writable partition unwritable. A demoted broker is not awaited either, if the target can spare it.
     """
     target = _moving_to(state)
     in_sync = {ref.broker_id for ref in state.isr if rules.generation_matches(ref, live)}
     running = {broker_id for broker_id in target if broker_id in live and not live[broker_id].draining}
+    if len(in_sync & running) >= demotion_floor(min_isr, state):
+        running = {broker_id for broker_id in running if not live[broker_id].demoted}
     are_required_in_sync = in_sync.issuperset(running.union(state.adding))
     target_min_isr = max(1, min(min_isr, len(target)))
     return are_required_in_sync and len(in_sync.intersection(target)) >= target_min_isr

@@ -20,12 +20,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from benchmarks.demotions import stored_demotion
 from tests.crash import volumes
 from tests.crash.faults import KINDS, Fault, Inject, Site
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.crash.nemesis_load import TOPIC, LoadPlan, NemesisLoad
 from tests.crash.nemesis_report import Measured, NemesisOutcome
 from tests.crash.replica_logs import compare_all
+from tests.harness.dev_cluster import FAULTS_MARKER
 
 STUCK_S = 90.0
 """The longest allowed time without a write after all faults are healed."""
@@ -182,10 +184,16 @@ def run(
         try:
             unwell = cluster.wait_until_well(WELL_S)
             outcome.findings += [f"not well to begin with: {why}" for why in unwell]
+            (cluster.data_dir / FAULTS_MARKER).touch()
             nemesis.run()
             say("the faults are over")
             healed_at = time.monotonic()
             stuck = cluster.wait_until_well(WELL_S)
+            demotion = stored_demotion(cluster.data_dir)
+            if stuck and demotion and not demotion.ended_at_ms and demotion.hold_ms > 1000 * WELL_S:
+                say(f"restarting broker {demotion.broker_id}, which is demoted for longer after its relapses")
+                cluster.signal_broker(signal.SIGTERM, demotion.broker_id)
+                stuck = cluster.wait_until_well(WELL_S)
             if not stuck:
                 outcome.well_after_s = time.monotonic() - healed_at
                 load.finish()

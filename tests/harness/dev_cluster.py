@@ -18,6 +18,8 @@ import psutil
 
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 120.0
+FAULTS_MARKER = "has-faults"
+"""A file in the data directory of a cluster whose brokers are paused or cut on purpose, and so may be demoted."""
 _INTERNAL_TOPIC_SETTINGS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
 _READY = re.compile(r"^ready bootstrap=(\S+)", re.MULTILINE)
 # Options of the deep tier. A broker would reject them as unknown settings.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import random
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ from tests.simulation.loop import Process, VirtualLoop, no_collections, simulate
 
 from strandline_broker.problems import Kind
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import CLUSTER
 
 TOPIC = "orders"
 _WARM_UP_S = 12.0
@@ -51,11 +53,11 @@ class TimedCluster:
             node.start()
         await asyncio.sleep(_WARM_UP_S)
         for index in range(count):
-            client = self._client(f"producer-{index}")
+            client = self.new_client(f"producer-{index}")
             client.process.spawn(self._produce(client, index))
         await asyncio.sleep(1.0)
 
-    def _client(self, name):
+    def new_client(self, name):
         cluster = self.cluster
         return SimClient(
             name,
@@ -96,6 +98,22 @@ class TimedCluster:
         assert len({write.partition for write in writes}) == len(self.nodes), "a partition accepts no writes"
         return max(write.latency_s for write in writes)
 
+    def states(self):
+        """Return the stored state of every partition."""
+        return [state for slice_ in self.cluster.partition_sets() for state in slice_.partitions]
+
+    def condition(self, kind):
+        """Return a condition of the Cluster, or an empty mapping."""
+        (obj,), _ = self.cluster.server.list_objects(CLUSTER)
+        return next((entry for entry in obj["status"]["conditions"] if entry["type"] == kind), {})
+
+    async def until(self, condition, timeout_s, what):
+        """Wait until `condition` returns true."""
+        deadline = self.loop.time() + timeout_s
+        while not condition():
+            assert self.loop.time() < deadline, f"timed out waiting for {what}"
+            await asyncio.sleep(0.25)
+
     def slow_acknowledgements(self):
         """Return the cause that each running broker reports, by its id."""
         return {
@@ -123,6 +141,11 @@ def run_timed(scenario, *, brokers=3, min_isr=2, interval_s=0.5, config=None):
             return f"at {loop.time():.1f} s: {error}"
         return None
 
-    with no_collections():
-        failure = simulate(main, VirtualLoop())
+    disabled_level = logging.root.manager.disable
+    logging.disable()  # pytest keeps log records, whose exceptions refer to those coroutines too.
+    try:
+        with no_collections():
+            failure = simulate(main, VirtualLoop())
+    finally:
+        logging.disable(disabled_level)
     assert failure is None, failure

@@ -37,5 +37,11 @@ OLD_COPIES = tuple(
 # A write that raises only the partition epoch races with an ISR change, also across a clean restart.
 _SUPERSEDING = replace(_PUNCTUAL, log_length=1, clean_restarts=1, writes_in_flight=2, superseded_writes=True)
 SUPERSEDED = tuple(replace(_SUPERSEDING, min_isr=min_isr) for min_isr in (1, 2))
+# Any broker may be demoted at any time. Leaders may remove any follower in every configuration.
+_DEMOTING = replace(_PUNCTUAL, log_length=1, demotions=True)
+DEMOTED = tuple(
+    replace(_DEMOTING, brokers=brokers, crashes=crashes, min_isr=min_isr)
+    for (brokers, crashes), min_isr in product(((2, 1), (3, 0)), (1, 2))
+)
 
-ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES, *SUPERSEDED)
+ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES, *SUPERSEDED, *DEMOTED)

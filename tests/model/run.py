@@ -73,6 +73,7 @@ def describe(bounds: Bounds) -> str:
         "followers' watermarks": bounds.follower_watermarks,
         "old copies": bounds.old_copies,
         "superseded writes": bounds.superseded_writes,
+        "demotions": bounds.demotions,
     }
     flush = "Replicated" if bounds.flush_replicated else "Fsync"
     cells = (

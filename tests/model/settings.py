@@ -27,6 +27,7 @@ class Bounds:
     - `follower_watermarks`: followers learn the high watermark, serve consumers up to it, and keep it when elected.
     - `old_copies`: a crash may also restore a directory or a volume from a backup (`old_logs.py`).
     - `superseded_writes`: a leader may raise only the partition epoch, which settles its earlier attempts.
+    - `demotions`: each decision of a controller may treat any broker as demoted, for being slow or unreachable.
     """
 
     brokers: int = 2
@@ -44,6 +45,7 @@ class Bounds:
     follower_watermarks: bool = False
     old_copies: bool = False
     superseded_writes: bool = False
+    demotions: bool = False
 
 
 @dataclass(frozen=True, slots=True)

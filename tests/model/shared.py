@@ -143,7 +143,11 @@ class SharedMoves:
             key=lambda view: sum(choice.index(broker) for choice, broker in zip(choices, view, strict=True)),
         )
         for view in views:
-            yield {broker.broker_id: broker for broker in view if broker is not None}
+            live = {broker.broker_id: broker for broker in view if broker is not None}
+            yield live
+            if self.bounds.demotions:
+                for number, unreachable in product(live, (False, True)):
+                    yield live | {number: live[number]._replace(demoted=True, unreachable=unreachable)}
 
     def _react(
         self, state: PartitionState, live: dict[int, BrokerIdentity]

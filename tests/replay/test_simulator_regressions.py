@@ -32,7 +32,7 @@ def original_schedule(number: int) -> Schedule:
     later = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset", "create-unclean-topic"}
     later |= {"elect-unclean", "enable-authorization", "deny-workers", "add-tenants"}
     later |= {"share-tenant-topic", "claim-access", "overload", "contend", "impair-store", "long-impairment"}
-    later |= {"limit-segments"}
+    later |= {"sicken", "limit-segments"}
     schedule = draw_combined(
         COMBINED_SEEDS + number,
         without=(BucketDamage, DeclaredConfigs, LostSets, Points, Seals, Status, UploadPauses, Volumes),

@@ -61,6 +61,14 @@ class Admin:
             ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": (resource,), "validate_only": False}
         )
 
+    async def limit_producers(self, bytes_per_s: float) -> None:
+        """Set the default produce quota of each client id."""
+        entry = {
+            "entity": [{"entity_type": "client-id", "entity_name": None}],
+            "ops": [{"key": "producer_byte_rate", "value": bytes_per_s, "remove": False}],
+        }
+        await self._ask(ApiKey.ALTER_CLIENT_QUOTAS, 1, {"entries": [entry], "validate_only": False})
+
     async def reassign(self, details: dict[str, Any]) -> None:
         """Give a partition other replicas."""
         partition = {"partition_index": details["partition"], "replicas": tuple(details["replicas"])}

@@ -17,6 +17,7 @@ from tests.simulation.store import MemoryStore, StoreFaults, StorePath, T
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.server.volume import META_FILE
+from strandline_cluster.demotions import demoted_id, last_demotion
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -276,6 +277,17 @@ class Cluster:
     def _state(self) -> ClusterState | None:
         objects, _ = self.server.list_objects(CLUSTER_STATE)
         return ClusterState.from_object(objects[0]) if objects else None
+
+    @property
+    def demoted_id(self) -> int | None:
+        """The broker that is demoted according to the store."""
+        return demoted_id(self._state(), self.leases())
+
+    @property
+    def demotion_count(self) -> int:
+        """The number of demotions so far."""
+        demotion = last_demotion(self._state())
+        return demotion.number if demotion is not None else 0
 
     @property
     def suspension(self) -> Suspension:

@@ -16,6 +16,7 @@ from tests.simulation.seams import SimClock, SimThreads
 from strandline_broker.config.broker import load
 from strandline_broker.errors import IdentityError
 from strandline_broker.log.names import LOG_START_CHECKPOINT, SEGMENT_SUFFIXES
+from strandline_broker.seams.usage import Usage
 from strandline_broker.server.broker import Broker
 
 if TYPE_CHECKING:
@@ -68,6 +69,8 @@ class Node:
         self.clock = SimClock(self.loop)
         self.disk = SimDisk()
         self.speed = DiskSpeed(random.Random(rng.random()), self.loop.time)
+        self.usage: Callable[[], Usage] = Usage
+        """Returns the CPU time and the disk traffic that the broker appears to have used."""
         self.boot = 1
         self.lives = 0
         self.broker: Broker | None = None
@@ -124,6 +127,7 @@ class Node:
             on_lost=self._lost,
             peers=SimPeers(cluster.network.of(self.host), self.host),
             bucket=self._bucket(),
+            usage=lambda: self.usage(),  # noqa: PLW0108 - a test may replace it later
         )
         self.broker = broker
         try:

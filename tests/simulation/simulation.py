@@ -55,10 +55,17 @@ from tests.simulation.transactions import Transactions
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import iter_records
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_operator.controller.brokers import demotion
 
 HEALTHY_WITHIN_S = 60.0
 _LOOK_S = 0.5
 _START_TIMEOUT_S = 30.0
+# A schedule is short, and a demoted broker must return within `HEALTHY_WITHIN_S`.
+_SHORT_DEMOTIONS = [
+    (demotion, "STABLE_S", 2.0),
+    (demotion, "FIRST_HOLD_MS", 2_000),
+    (demotion, "MAX_HOLD_MS", 8_000),
+]
 
 
 @dataclass
@@ -97,7 +104,7 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
     logging.root.addHandler(errors)
     try:
         is_mirror = isinstance(schedule, MirrorSchedule)
-        with patched(alarm_probes(journal)):
+        with patched([*alarm_probes(journal), *_SHORT_DEMOTIONS]):
             simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
         if simulation.combined is not None:
             simulation.combined.check_afterwards()

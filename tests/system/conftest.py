@@ -1,8 +1,29 @@
-"""Runs the longest modules first, so that the workers of `make test-system` finish at about the same time."""
+"""Runs the longest modules first, so that the workers of `make test-system` finish at about the same time.
+
+The run also fails if one of its clusters has demoted a broker without an injected fault.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import sqlite3
+
 import pytest
+from benchmarks.demotions import stored_demotion
+from tests.harness.dev_cluster import FAULTS_MARKER
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_demotions(tmp_path_factory: pytest.TempPathFactory):
+    """Check the stores that the tests have left behind, however they have started their clusters."""
+    yield
+    demotions = {}
+    for store in tmp_path_factory.getbasetemp().rglob("cluster.db"):
+        with contextlib.suppress(sqlite3.DatabaseError):  # Some tests damage their store.
+            demotion = stored_demotion(store.parent)
+            if demotion is not None and not store.with_name(FAULTS_MARKER).exists():
+                demotions[store.parent] = demotion
+    assert not demotions, f"brokers were demoted without a fault: {demotions}"
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -46,6 +46,7 @@ from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.scanner import IS_COMPILED
+from strandline_cluster.demotions import demoted_id
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import suspension_of
 from strandline_tiered.stores.counting_store import MonthlyCost, monthly_cost
@@ -486,6 +487,12 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _HISTOGRAM,
         "Time to make a group of logs durable, directly or through the journal, including the wait for a thread.",
         lambda broker: _histogram(broker.slowness.sync_durations, 2),
+    ),
+    _Row(
+        "strandline_broker_demoted",
+        _GAUGE,
+        "1 while this broker is demoted, because it is much slower than the others.",
+        lambda broker: demoted_id(broker.view.state, broker.view.leases) == broker.config.broker_id,
     ),
     _Row(
         "strandline_peer_delay_seconds",

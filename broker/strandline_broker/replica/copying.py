@@ -16,6 +16,7 @@ and is updated once a second.
 The limit does not apply to:
 - members of the ISR;
 - replicas of a partition that rejects `acks=all` until another replica has caught up;
+- replicas of a demoted broker, which must stay ready to rejoin;
 - replicas with a Kafka replication throttle (`replica.throttle`), which applies instead.
 
 This module does no I/O. Times are arguments, in seconds of one monotonic clock.
@@ -236,7 +237,7 @@ class Standing(Enum):
     """The replica is out of sync, but its partition has enough in-sync replicas. Only such replicas get the adaptive limit.
     """
     AWAITED = "awaited"
-    """The replica is out of sync, and the partition rejects `acks=all` until a replica catches up.
+    """The replica is out of sync, and the partition rejects `acks=all` until a replica catches up, or may soon need it.
 
     Slowing this replica down would prolong the outage for producers, so only a configured throttle limits it.
     """

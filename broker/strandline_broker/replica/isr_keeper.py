@@ -40,6 +40,7 @@ from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.problems import PartitionId
 from strandline_broker.seams.waiting import wait_for_event_until
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.demotions import with_demotion
 from strandline_cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
 from strandline_cluster.patches import patch_partitions
 from strandline_cluster.store import Conflict, Invalid, NotFound, StoreError, Unavailable
@@ -542,7 +543,7 @@ def _must_await_repair(partition: Partition, state: PartitionState, broker_id: i
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:
     """Return the brokers that hold a Lease and have finished starting, according to the view."""
     return {
-        lease.broker_id: lease.identity
+        lease.broker_id: with_demotion(lease.identity, view.state)
         for lease in view.leases.values()
         if lease.held and lease.state is not BrokerPhase.STARTING
     }

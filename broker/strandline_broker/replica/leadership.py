@@ -25,6 +25,7 @@ applied it, so broker 3 could be elected at any moment. From the attempt on, no 
 - Its broker is live, is not draining, and announces the log generation with which the follower fetched.
 - It has fetched within the last `JOIN_WITHIN_S`, and at least once since it was last removed from the ISR.
 - Its broker renews its Lease, or the ISR is below its minimum size (`transitions.may_join_isr`).
+- Its broker is not demoted, or the ISR needs it (`transitions.is_kept_out`).
 - Its rejoin backoff has expired. If the controller takes a fetching broker for dead, the controller removes it and the
   leader adds it again. Each such cycle costs two writes to the store, and the backoff limits their rate.
 
@@ -40,6 +41,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from strandline_cluster.transitions import (
     FollowerProgress,
     high_watermark_replicas,
+    is_kept_out,
     may_advance_high_watermark,
     may_join_isr,
 )
@@ -75,6 +77,7 @@ class Follower:
         "caught_up_at",
         "fetched_at",
         "generation",
+        "is_kept_out",
         "log_end",
         "log_start",
         "must_fetch_again",
@@ -90,6 +93,8 @@ class Follower:
         self.log_start = _UNKNOWN
         # Set when the follower is removed from the ISR or reassigned here, which makes its reported progress stale.
         self.must_fetch_again = False
+        # Whether the last `offer_joins` has found the follower demoted and not needed. Its fetches then cause no checks.
+        self.is_kept_out = False
         # The last time at which the follower is known to have had the leader's whole log (Kafka's lastCaughtUpTimeMs).
         self.caught_up_at = float("-inf")
         # The time of the last fetch, and the leader's log end at that time.
@@ -172,6 +177,7 @@ class Leadership:
         "_required_followers",
         "alone",
         "attempts",
+        "awaited",
         "began_at",
         "catching_up",
         "epoch",
@@ -202,6 +208,8 @@ class Leadership:
         self.min_isr = min_isr
         self.attempts: list[PartitionState] = []
         """The ISR changes that the store may have applied, but that are not confirmed."""
+        self.awaited: ReplicaRef | None = None
+        """A follower outside the ISR for which the high watermark waits (`server.slowness.roles`)."""
         self.followers: dict[int, Follower] = {}
         """The followers that have fetched in this epoch, by broker id."""
         self.catching_up: dict[int, CatchUp] = {}
@@ -240,6 +248,8 @@ class Leadership:
                     self.followers[broker_id].must_fetch_again = True
         self.state = state
         self.min_isr = min_isr
+        if self.awaited in state.isr:
+            self.wait_for(None)
         # A write that is conditional on an older partition epoch can no longer succeed.
         self.attempts = [
             attempt for attempt in self.attempts if attempt.partition_epoch > state.partition_epoch
@@ -261,12 +271,19 @@ class Leadership:
             self.attempts.remove(state)
             self._update_commit_requirements()
 
+    def wait_for(self, follower: ReplicaRef | None) -> None:
+        """Commit no further record without this follower, so that it reaches the high watermark. None ends the wait."""
+        self.awaited = follower
+        self._update_commit_requirements()
+
     def _update_commit_requirements(self) -> None:
         """Recompute which followers must have a record before it is committed, and whether the ISR is large enough.
 
         The results are stored because the high watermark needs them for every fetch, while the ISR rarely changes.
         """
         members = high_watermark_replicas(self.state.isr, [attempt.isr for attempt in self.attempts])
+        if self.awaited is not None:
+            members |= {self.awaited}
         self._required_followers, self._required_follower_ids = _members_except(members, self._own)
         self.alone = not self._required_followers
         self.is_below_min_isr = not may_advance_high_watermark(self.state.isr, self.min_isr)
@@ -312,11 +329,19 @@ class Leadership:
             if is_member:
                 follower.reset_backoff_if_stable(now)
                 continue
+            follower.is_kept_out = is_kept_out(
+                self.state, follower.broker_id, live=live, min_isr=self.min_isr
+            )
             if not follower.may_be_offered(now):
                 continue
             progress = FollowerProgress(follower.broker_id, follower.generation, self.epoch, follower.log_end)
             if may_join_isr(
-                self.state, progress, live=live, high_watermark=high_watermark, epoch_start=self.epoch_start
+                self.state,
+                progress,
+                live=live,
+                high_watermark=high_watermark,
+                epoch_start=self.epoch_start,
+                min_isr=self.min_isr,
             ):
                 follower.offered_at = now
                 offered.append(progress)
@@ -328,7 +353,7 @@ class Leadership:
         if follower.log_end < high_watermark:
             return is_member  # a member that lacks committed records must leave
         # A follower outside the ISR may join once it has caught up.
-        return not is_member and follower.log_end >= self.epoch_start
+        return not is_member and not follower.is_kept_out and follower.log_end >= self.epoch_start
 
     def lagging(self, leader_end: int, high_watermark: int, now: float, lag_max_s: float) -> list[int]:
         """Return the broker ids of the ISR members that have not caught up for longer than `lag_max_s`.

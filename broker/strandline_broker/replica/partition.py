@@ -474,6 +474,12 @@ class Partition:
             self.leadership.give_up(state)
             self.advance_high_watermark()
 
+    def stop_waiting_for_follower(self) -> None:
+        """End the wait that `Leadership.wait_for` has begun, if it still lasts."""
+        if self.leadership is not None and self.leadership.awaited is not None:
+            self.leadership.wait_for(None)
+            self.advance_high_watermark()
+
     def check_leader(self, current_leader_epoch: int = -1) -> None:
         """Reject a request that was sent to the wrong broker or with another leader epoch (KIP-320).
 

@@ -596,6 +596,7 @@ class Broker:
             self.config.broker_id,
             view=self.view,
             replicas=self.replicas,
+            clock=self.clock,
             flusher=self.flusher,
             loop_delay=self.loop_delay,
             meter=WorkMeter(self._usage, self.server.metrics, self._loop.time()),

@@ -36,8 +36,14 @@ from strandline_broker.replica.partition import FlushMode
 from strandline_broker.replica.throttle import FOLLOWER_REPLICAS, LEADER_REPLICAS, ReplicationThrottle
 from strandline_broker.server.copy_admission import CopyAdmission
 from strandline_broker.server.successor_watch import SuccessorWatch
+from strandline_cluster.demotions import demoted_id
 from strandline_cluster.model import ReplicaRef
-from strandline_cluster.transitions import effective_min_isr, is_available_without, removable_followers
+from strandline_cluster.transitions import (
+    awaits_demoted,
+    effective_min_isr,
+    is_available_without,
+    removable_followers,
+)
 
 if TYPE_CHECKING:
     import random
@@ -98,7 +104,7 @@ class _PendingHandover(NamedTuple):
     leaderships: int
     """The partitions that it leads, although another broker could lead them."""
     isr_memberships: int
-    """The ISRs that contain it, although they could spare it."""
+    """The ISRs that contain it, although they could spare it, or could once a demoted broker has rejoined."""
 
 
 class Throttles(NamedTuple):
@@ -124,11 +130,17 @@ class Throttles(NamedTuple):
 def make_copying(throttles: Throttles, view: ClusterCache) -> Copying:
     """Return the adaptive limits for replicas that have no configured throttle."""
 
+    def standing_in(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
+        usual = standing(state, min_isr, broker_id)
+        if usual is Standing.LAGGING and broker_id == demoted_id(view.state, view.leases):
+            return Standing.AWAITED
+        return usual
+
     def follower_standing(partition: Partition, broker_id: int) -> Standing:
         leadership = partition.leadership
         if leadership is None:
             return Standing.IN_SYNC  # this broker has just stopped leading
-        return standing(leadership.state, partition.min_isr, broker_id)
+        return standing_in(leadership.state, partition.min_isr, broker_id)
 
     def own_standing(partition: Partition, broker_id: int) -> Standing:
         topic = view.topic_by_name(partition.topic)
@@ -136,7 +148,7 @@ def make_copying(throttles: Throttles, view: ClusterCache) -> Copying:
         state = topic.partition(partition.index) if topic is not None else None
         if part is None or state is None:
             return Standing.IN_SYNC  # the topic is gone
-        return standing(state, effective_min_isr(part.min_insync_replicas, state), broker_id)
+        return standing_in(state, effective_min_isr(part.min_insync_replicas, state), broker_id)
 
     return Copying(
         CopyLimit(throttles.leader, follower_standing), CopyLimit(throttles.follower, own_standing)
@@ -421,6 +433,7 @@ class Replication:
                 leaderships += 1
         isr_memberships = 0
         for state, min_isr in _replicas_on(self._view, own_id):
-            if own_id in removable_followers(state, live=live, min_isr=min_isr):
+            awaits_replacement = own_id in state.isr_ids and awaits_demoted(state, live=live, min_isr=min_isr)
+            if awaits_replacement or own_id in removable_followers(state, live=live, min_isr=min_isr):
                 isr_memberships += 1
         return _PendingHandover(leaderships, isr_memberships)

@@ -1457,7 +1457,7 @@ spec:
                     accept sizes (64MiB, 1GB). Quote true, false and fractions. Cluster-wide settings also go here:
                     offsets.topic.num.partitions and offsets.topic.segment.bytes (new clusters only),
                     offsets.topic.replication.factor (default 3, limited by the number of brokers),
-                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, and
+                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, slow.broker.demotion.enable, and
                     reassignment.max.partitions (concurrent partition moves).
                   type: object
                   maxProperties: 64
@@ -1484,9 +1484,9 @@ spec:
                         'transaction.state.log.segment.bytes', 'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable'])
+                        'leader.imbalance.check.interval.seconds', 'slow.broker.demotion.enable',
+                        'load.imbalance.window.seconds', 'reassignment.max.partitions', 'cluster.max.partitions',
+                        'broker.max.partitions', 'auto.create.topics.enable'])
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1509,20 +1509,20 @@ spec:
                         'share.coordinator.state.topic.num.partitions',
                         'share.coordinator.state.topic.replication.factor', 'share.coordinator.state.topic.min.isr',
                         'share.coordinator.state.topic.segment.bytes', 'auto.leader.rebalance.enable',
-                        'leader.imbalance.check.interval.seconds', 'load.imbalance.window.seconds',
-                        'reassignment.max.partitions', 'cluster.max.partitions', 'broker.max.partitions',
-                        'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k + [{'clea':
-                        'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or compression.type
-                        or compression.zstd.level', 'dele': 'delete.retention.ms', 'file': 'file.delete.delay.ms',
-                        'flus': 'flush.messages or flush.ms', 'foll': 'follower.replication.throttled.replicas', 'inde':
-                        'index.interval.bytes', 'inte': 'internal.segment.bytes', 'lead':
-                        'leader.replication.throttled.replicas or leader.imbalance.check.interval.seconds', 'loca':
-                        'local.retention.bytes or local.retention.ms', 'max.': 'max.compaction.lag.ms or
-                        max.decompressed.message.bytes or max.message.bytes', 'mess': 'message.timestamp.after.max.ms or
-                        message.timestamp.before.max.ms or message.timestamp.type', 'min.': 'min.cleanable.dirty.ratio
-                        or min.compaction.lag.ms or min.insync.replicas', 'prea': 'preallocate', 'remo':
-                        'remote.copy.lag.bytes or remote.copy.lag.ms or remote.log.copy.disable or
-                        remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
+                        'leader.imbalance.check.interval.seconds', 'slow.broker.demotion.enable',
+                        'load.imbalance.window.seconds', 'reassignment.max.partitions', 'cluster.max.partitions',
+                        'broker.max.partitions', 'auto.create.topics.enable']))[0]].map(k, 'unknown config name: ' + k +
+                        [{'clea': 'cleanup.policy', 'comp': 'compression.gzip.level or compression.lz4.level or
+                        compression.type or compression.zstd.level', 'dele': 'delete.retention.ms', 'file':
+                        'file.delete.delay.ms', 'flus': 'flush.messages or flush.ms', 'foll':
+                        'follower.replication.throttled.replicas', 'inde': 'index.interval.bytes', 'inte':
+                        'internal.segment.bytes', 'lead': 'leader.replication.throttled.replicas or
+                        leader.imbalance.check.interval.seconds', 'loca': 'local.retention.bytes or local.retention.ms',
+                        'max.': 'max.compaction.lag.ms or max.decompressed.message.bytes or max.message.bytes', 'mess':
+                        'message.timestamp.after.max.ms or message.timestamp.before.max.ms or message.timestamp.type',
+                        'min.': 'min.cleanable.dirty.ratio or min.compaction.lag.ms or min.insync.replicas', 'prea':
+                        'preallocate', 'remo': 'remote.copy.lag.bytes or remote.copy.lag.ms or remote.log.copy.disable
+                        or remote.log.delete.on.disable or remote.storage.enable', 'rete': 'retention.bytes or
                         retention.ms', 'segm': 'segment.bytes or segment.index.bytes or segment.jitter.ms or
                         segment.ms', 'uncl': 'unclean.leader.election.enable', 'offs': 'offsets.topic.num.partitions or
                         offsets.topic.replication.factor or offsets.topic.segment.bytes', 'tran':
@@ -1531,10 +1531,10 @@ spec:
                         'share.coordinator.state.topic.num.partitions or
                         share.coordinator.state.topic.replication.factor or share.coordinator.state.topic.min.isr or
                         share.coordinator.state.topic.segment.bytes', 'auto': 'auto.leader.rebalance.enable or
-                        auto.create.topics.enable', 'load': 'load.imbalance.window.seconds', 'reas':
-                        'reassignment.max.partitions', 'clus': 'cluster.max.partitions', 'brok':
-                        'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p)) ? ' (did you mean ' +
-                        h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
+                        auto.create.topics.enable', 'slow': 'slow.broker.demotion.enable', 'load':
+                        'load.imbalance.window.seconds', 'reas': 'reassignment.max.partitions', 'clus':
+                        'cluster.max.partitions', 'brok': 'broker.max.partitions'}].map(h, h.exists(p, k.startsWith(p))
+                        ? ' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)' : '')[0])[0]
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cleanup.policy' in self) ||
                         [string(self['cleanup.policy']).replace(' ', '')].all(x,
@@ -2144,6 +2144,14 @@ spec:
                       reason: FieldValueInvalid
                       message: >-
                         leader.imbalance.check.interval.seconds: write a whole number; at least 1 and at most 86400
+                    - rule: >-
+                        oldSelf.orValue({}) == self || !('slow.broker.demotion.enable' in self) ||
+                        [string(self['slow.broker.demotion.enable']).replace(' ', '')].all(x, x.lowerAscii() in ['true',
+                        'false'])
+                      optionalOldSelf: true
+                      reason: FieldValueInvalid
+                      message: >-
+                        slow.broker.demotion.enable: write true or false, in quotes
                     - rule: >-
                         oldSelf.orValue({}) == self || !('load.imbalance.window.seconds' in self) ||
                         [string(self['load.imbalance.window.seconds']).replace(' ', '')].all(x,

@@ -196,6 +196,15 @@ groups:
           summary: "Many writes to broker {{ $labels.instance }} take over 500 ms"
           description: "status.problems of the Cluster names the slow volume, event loop or follower."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#slowacknowledgements
+      - alert: StrandlineBrokerDemoted
+        expr: strandline_broker_demoted == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Broker {{ $labels.instance }} is demoted, because it is much slower than the others"
+          description: "Its partitions have one in-sync replica fewer. The Cluster's condition BrokerDemoted has the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokerdemoted
       - alert: StrandlineNoRoomForReplica
         expr: sum by (namespace, instance) (strandline_problems{reason="NoRoomForReplica"}) > 0
         for: 10m

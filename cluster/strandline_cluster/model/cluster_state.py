@@ -22,6 +22,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from strandline_cluster.model.demotion import ANNOTATION_DEMOTION
 from strandline_cluster.model.lost_slices import ANNOTATION_ABANDONED_TOPICS, parse_abandoned
 from strandline_cluster.model.names import cluster_state_name
 from strandline_cluster.model.objects import CLUSTER_STATE, GROUP, LABEL_CLUSTER, Object, new_object
@@ -171,6 +172,8 @@ class ClusterState:
     # The users that Kafka clients created. They exist only in the Secret with the credentials, so the operator lists them
     # here to notice if they are lost.
     client_users: str = ""
+    # The current or last demotion of a slow broker (`strandline_cluster.demotions`).
+    demotion: str = ""
     # Kubernetes' metadata of the stored object. The generation rises with every change of the spec.
     generation: int = 0
     uid: str = ""
@@ -230,6 +233,7 @@ class ClusterState:
             approved_defaults=annotations.get(ANNOTATION_APPROVED_DEFAULTS, ""),
             abandoned_topics=annotations.get(ANNOTATION_ABANDONED_TOPICS, ""),
             client_users=annotations.get(ANNOTATION_CLIENT_USERS, ""),
+            demotion=annotations.get(ANNOTATION_DEMOTION, ""),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -294,6 +298,8 @@ class ClusterState:
             annotations[ANNOTATION_ABANDONED_TOPICS] = self.abandoned_topics
         if self.client_users:
             annotations[ANNOTATION_CLIENT_USERS] = self.client_users
+        if self.demotion:
+            annotations[ANNOTATION_DEMOTION] = self.demotion
         return new_object(
             CLUSTER_STATE,
             self.name,

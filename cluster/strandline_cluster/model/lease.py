@@ -102,6 +102,15 @@ class BrokerIdentity(NamedTuple):
     """
     node: str | None = None
     """The broker's machine, if known. Two replicas of a partition should not share a node."""
+    demoted: bool = False
+    """Whether the broker is much slower than the others. This comes from ClusterState (`strandline_cluster.demotions`)."""
+    unreachable: bool = False
+    """Whether the broker is demoted because other brokers cannot reach it."""
+
+    @property
+    def election_rank(self) -> int:
+        """Elections prefer a lower rank: 0 for a healthy broker, 1 for a demoted one and 2 for a draining one."""
+        return 2 if self.draining else int(self.demoted)
 
 
 @dataclass(frozen=True, slots=True)

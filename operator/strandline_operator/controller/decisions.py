@@ -50,6 +50,7 @@ from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.brokers import suspension
+from strandline_operator.controller.brokers.demotion import demotion_problems
 from strandline_operator.controller.brokers.elections import (
     Elections,
     decide_urgent,
@@ -738,6 +739,7 @@ def _decide_cluster_status(
     problems = [
         *_config_problems(world),
         *api_server_problems(world),
+        *demotion_problems(world),
         *platform_problems(world),
         *restore.problems(world),
         *lost_topics.cluster_problems(world, cache.losses),

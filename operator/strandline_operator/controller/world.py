@@ -372,6 +372,8 @@ class World:
     disconnected: tuple[BrokerIdentity, ...] = ()
     # Whether most brokers cannot renew their Leases in time. They may not learn of new roles either.
     is_store_impaired: bool = False
+    # Whether a live broker responds while its Lease is overdue. The content of that Lease may be outdated.
+    has_late_broker: bool = False
     # Whether a recent write of this controller was slow.
     has_slow_writes: bool = False
     # Whether elections have postponed the Cluster's status for so long that this decision must include it.

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from tests.harness.timed_cluster import run_timed
+from tests.simulation.admin import Admin
 from tests.simulation.sickness import sick
 
 from strandline_broker.server import registration
@@ -27,6 +28,17 @@ def test_the_leader_and_the_follower_are_named_until_the_fault_ends(sickness, ca
         assert timed.slow_acknowledgements() == {}
 
     run_timed(scenario, brokers=2, interval_s=1.0)
+
+
+def test_a_quota_raises_no_report():
+    async def scenario(timed):
+        await Admin(timed.new_client("admin")).limit_producers(20.0)
+        await asyncio.sleep(60)
+        latencies_s = [write.latency_s for write in timed.writes[-4:]]
+        assert max(latencies_s) > 5, f"the quota has no effect: {latencies_s}"
+        assert timed.slow_acknowledgements() == {}
+
+    run_timed(scenario, brokers=1, min_isr=1)
 
 
 def test_a_healthy_cluster_is_measured_without_trial_writes(monkeypatch):

@@ -3,9 +3,11 @@
 import asyncio
 
 from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, trio
+from tests.harness.trio import TOPIC, patch_spec, trio
 
 from strandline_broker.problems import Kind
+from strandline_cluster.cluster_settings import SLOW_BROKER_DEMOTION
+from strandline_cluster.model import CLUSTER
 
 
 def causes(three):
@@ -19,6 +21,10 @@ def test_a_broken_link_is_reported_until_it_heals(tmp_path):
             await three.made.create_topic(TOPIC, partitions=3, replicas=3)
             await three.in_sync(3)
             await asyncio.sleep(30)
+            cluster_name = three.made.controller.view.cluster_name
+            await patch_spec(
+                three.made.store, CLUSTER, cluster_name, f"config/{SLOW_BROKER_DEMOTION}", "false"
+            )
             machines = three.made.machines
             link = machines.host(0), machines.host(2)
             machines.network.cut(*link)

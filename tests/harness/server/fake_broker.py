@@ -15,8 +15,8 @@ from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import Durations, NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
-from strandline_broker.seams.disk import Inodes
 from strandline_broker.replica.write_waits import WriteWaits
+from strandline_broker.seams.disk import Inodes
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying

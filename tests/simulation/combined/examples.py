@@ -41,6 +41,7 @@ from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS, restore
 from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.shares import GROUP, Shares
+from tests.simulation.combined.sick_brokers import SickBrokers
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
@@ -142,6 +143,9 @@ _IMPAIRED_STORE = fixed_schedule(
     step(2.0, "impair-store", how="unreachable", party=ONE_BROKER, lasts=9.0),
     step(8.0, "long-impairment", how="throttled", party="brokers", kills=False),
 )
+_SICK = fixed_schedule(
+    step(3.0, "sicken", node=1, how="volume-125ms", lasts=16.0), step(18.0, "elect-preferred")
+)
 _TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_TOPIC,))
 _LOCAL_LIMIT = fixed_schedule(step(1.0, "limit-segments", allowance=0), topics=(QUIET_TOPIC,))
 _LETTERS = SHARE_MUTANTS["archived-without-letter"].schedule
@@ -149,6 +153,7 @@ _DECLARED = dataclasses.replace(_LETTERS, steps=(step(0.1, "declare-group-config
 
 EXAMPLES = {
     "impaired store": Example((ImpairedStore,), _IMPAIRED_STORE),
+    "sick broker": Example((SickBrokers,), _SICK),
     "typo": Example((RetentionGrace,), _TYPO),
     "local limit": Example((LocalLimit,), _LOCAL_LIMIT),
     "logs": Example(

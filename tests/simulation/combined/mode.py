@@ -40,6 +40,7 @@ from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.retention_grace import RetentionGrace
 from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
+from tests.simulation.combined.sick_brokers import SickBrokers
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
@@ -98,6 +99,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Suspension,
     Balancing,
     Contention,
+    SickBrokers,
     OldVolumes,
     OldStore,
     LostSets,

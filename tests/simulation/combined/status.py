@@ -24,7 +24,7 @@ from tests.simulation.combined.coordinator_canaries import CANARIES, CANARY, Can
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
-from tests.simulation.mutant import Patch
+from tests.simulation.mutant import Patch, patched
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.batch import Record, build_batch
@@ -35,6 +35,7 @@ from strandline_cluster.internal_topics import (
     partition_for,
 )
 from strandline_cluster.model import CLUSTER, TOPIC
+from strandline_operator.controller.brokers import demotion
 from strandline_operator.controller.runtime.broker_http import TIMEOUT_S
 from strandline_operator.controller.runtime.health_poller import HealthPoller
 from strandline_operator.controller.runtime.loop import Controller
@@ -169,6 +170,8 @@ class Status(Feature):
             elif topic := _REJECTING_TOPICS.get(how):
                 undo.enter_context(injected(RejectedAppends(topic, "injected")))
             elif topic := _CUT_COORDINATORS.get(how):
+                # A demotion would end the outage, which the status must also name where no demotion is possible.
+                undo.enter_context(patched([(demotion, "find_suspects", lambda *_: {})]))
                 for link in self._links_to_coordinator(topic):
                     cluster.network.cut(*link)
                     undo.callback(cluster.network.heal, *link)

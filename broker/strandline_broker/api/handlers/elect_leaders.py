@@ -33,6 +33,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import transitions
 from strandline_cluster.cache import TopicView
+from strandline_cluster.demotions import with_demotion
 from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState
 
 KEY = ApiKey.ELECT_LEADERS
@@ -152,7 +153,9 @@ def _has_wanted_leader(state: PartitionState, election_type: ElectionType) -> bo
 def _preferred_election(broker: BrokerApi) -> DecidePartition:
     """Return the callback that makes a partition's first replica its leader."""
     live_brokers = {
-        broker_id: lease.identity for broker_id, lease in broker.view.leases.items() if is_live(lease)
+        broker_id: with_demotion(lease.identity, broker.view.state)
+        for broker_id, lease in broker.view.leases.items()
+        if is_live(lease)
     }
 
     def decide(partition_set: PartitionSet, number: int) -> PartitionState:
@@ -166,6 +169,11 @@ def _preferred_election(broker: BrokerApi) -> DecidePartition:
             ref.broker_id == preferred and transitions.RULES.generation_matches(ref, live_brokers)
             for ref in state.isr
         )
+        if preferred in live_brokers and live_brokers[preferred].demoted:
+            raise KafkaError(
+                ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
+                f"Broker {preferred} is demoted; the Cluster's condition BrokerDemoted has the cause.",
+            )
         if not may_lead or live_brokers[preferred].draining:
             raise KafkaError(
                 ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,

@@ -1,5 +1,5 @@
 """Finds the brokers that still work but are slow, and reports slow acknowledgements (design section 4.6).
 
 `vitals` measures this broker, and `probes` fetches the measurements of the others. `peers` decides which of those are slow,
-and `acknowledgements` decides whether writes are slow. `watch` runs them all.
+and `acknowledgements` decides whether writes are slow. `roles` helps slow brokers to change roles. `watch` runs them all.
 """

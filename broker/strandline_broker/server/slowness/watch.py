@@ -12,6 +12,7 @@ from strandline_broker.replica.write_waits import SLOW_WRITE_S
 from strandline_broker.server.slowness.acknowledgements import WINDOW_S, AcknowledgementReport, WriteCounter
 from strandline_broker.server.slowness.peers import PeerHistory, Recent, judge
 from strandline_broker.server.slowness.probes import Prober, decode_sender, encode_response
+from strandline_broker.server.slowness.roles import SlowRoles
 from strandline_broker.server.slowness.vitals import RECENT_TICKS, SLOW_S, Vitals
 from strandline_cluster.formats import FORMAT_9
 from strandline_cluster.lazy_partitions import may_list
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.flusher import Flusher
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.seams.clock import Clock
     from strandline_broker.server.loop_delay import LoopDelay
     from strandline_broker.server.slowness.vitals import VolumeTimer, WorkMeter
     from strandline_broker.wire.apis import RequestHeader
@@ -51,6 +53,7 @@ class SlownessWatch:
         *,
         view: ClusterView,
         replicas: ReplicaManager,
+        clock: Clock,
         flusher: Flusher,
         loop_delay: LoopDelay,
         meter: WorkMeter,
@@ -76,6 +79,7 @@ class SlownessWatch:
         self._loop_delays_s = deque([0.0], maxlen=RECENT_TICKS)
         self._next_tick_at = float("inf")
 
+        self._roles = SlowRoles(own_id, view, replicas, clock)
         self._probers: dict[int, Prober] = {}
         self.slow_peers: tuple[SlowPeer, ...] = ()
         # The brokers that share a partition with this one, and the view's version and the time of that result.
@@ -138,6 +142,7 @@ class SlownessWatch:
         if histories:
             judge(histories, self._vitals(now)._replace(volume_s=self._own_volume.level_s), now)
         self._publish(histories)
+        self._roles.tick(self.slow_peers)
         for prober in self._probers.values():
             prober.tick(probes, now)
 

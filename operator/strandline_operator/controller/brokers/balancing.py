@@ -39,8 +39,8 @@ def is_enabled(world: World) -> bool:
 
 
 def is_degraded(expected: Collection[int], live: Mapping[int, BrokerIdentity]) -> bool:
-    """Return whether an expected broker is down, is stopping or cannot write, so that other brokers carry its load."""
-    return any(broker_id not in live or live[broker_id].draining for broker_id in expected)
+    """Return whether an expected broker is down, draining or demoted, so that other brokers carry its load."""
+    return any(broker_id not in live or live[broker_id].election_rank for broker_id in expected)
 
 
 def needs_relief(world: World) -> bool:

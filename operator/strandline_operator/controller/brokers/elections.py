@@ -228,12 +228,12 @@ def _patch(
 def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
     """Return whether a partition is healthy enough that an election can be skipped.
 
-    The leader must be the same process that was elected, and must not be draining. Every in-sync replica must be alive with
-    the log generation that the ISR lists, because a new generation means that the broker may have lost records. A partition
-    with eligible leader replicas (`elr`) has recently lost in-sync replicas, so it always gets the full check.
+    The leader must be the same process that was elected, and neither draining nor demoted. Every in-sync replica must be
+    alive with the log generation that the ISR lists, because a new generation means that the broker may have lost records.
+    A partition with eligible leader replicas (`elr`) has recently lost in-sync replicas, so it always gets the full check.
     """
     leader = live.get(state.leader)
-    if leader is None or leader.incarnation != state.leader_incarnation or leader.draining or state.elr:
+    if leader is None or leader.incarnation != state.leader_incarnation or leader.election_rank or state.elr:
         return False
     for broker_id, generation in state.isr:
         member = live.get(broker_id)

@@ -35,6 +35,7 @@ from uuid import UUID
 
 from strandline_cluster import cluster_settings, tenancy
 from strandline_cluster.cache import Change
+from strandline_cluster.demotions import with_demotion
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -53,6 +54,7 @@ from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
+from strandline_operator.controller.brokers.demotion import Demoter
 from strandline_operator.controller.brokers.elections import (
     ELECTION_BATCH_SIZE,
     LeaderBalance,
@@ -121,6 +123,8 @@ _ELECT = Key(CLUSTER, "", "", "elect")
 _DEADLINE = Key(CLUSTER, "", "", "deadline")
 # Becomes ready when the next batch of leaderships may return to their preferred replicas.
 _PREFERRED_LEADERS = Key(CLUSTER, "", "", "leaders")
+# Becomes ready when a demotion may begin or end.
+_DEMOTION = Key(CLUSTER, "", "", "demotion")
 # These keys also serve as timers. While one of them is delayed, `_observe` restricts the decisions:
 #   _PLACEMENT       New partitions wait for brokers that have not started yet (`PLACEMENT_WAIT_S`).
 #   _GATHERING       Partitions are not spread over new brokers while others are missing (`GATHERING_S`).
@@ -219,6 +223,7 @@ class Controller:
         )
         self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed, probe)
         self._balance = LeaderBalance()
+        self._demoter = Demoter()
         self.reports = Reports(request_pass=self._enqueue)
         """Receives the inputs of decisions that are not in the store."""
         self._inventory = Inventory()
@@ -282,7 +287,7 @@ class Controller:
 
     def live(self) -> Mapping[int, BrokerIdentity]:
         """Return the brokers that may lead and follow, by id."""
-        return {broker.broker_id: broker for broker in self.liveness.live()}
+        return {broker.broker_id: with_demotion(broker, self.view.state) for broker in self.liveness.live()}
 
     async def run(self) -> None:
         """Run until cancelled. Never raises because of the store or an invalid object."""
@@ -321,6 +326,10 @@ class Controller:
             self._changed[key] = new if isinstance(new, PartitionSet) else None
         elif isinstance(new, ClusterState):
             self._on_state_change(old if isinstance(old, ClusterState) else None, new)
+        elif (
+            isinstance(old, BrokerLease) and isinstance(new, BrokerLease) and old.slow_peers != new.slow_peers
+        ):
+            self._enqueue()
         # `outsiders` may reject a Topic from a stale view. That changes only the status, which a pass must correct.
         if change.substantial or (isinstance(new, Topic) and is_rejected_as_outsider(new.status)):
             self._enqueue()
@@ -397,6 +406,7 @@ class Controller:
         if is_outdated:
             return
         self._start_timers(world, decision)
+        self._add_demotion(world, decision)
 
         self._writer.begin_pass(
             [*decision.actions, *decision.later],
@@ -556,6 +566,14 @@ class Controller:
             remaining_s = (decision.wake_at_ms - self._now_ms()) / 1000
             self._queue.add_after(_DEADLINE, max(MIN_RETRY_S, remaining_s))
 
+    def _add_demotion(self, world: World, decision: Decision) -> None:
+        """Add the write that begins or ends a demotion, or schedule the pass that will."""
+        step = self._demoter.step(world, self._monotonic())
+        if step.write is not None:
+            decision.actions.append(step.write)
+        if step.wake_in_s is not None:
+            self._queue.add_after(_DEMOTION, max(MIN_RETRY_S, step.wake_in_s))
+
     def _decide(self, world: World) -> Decision:
         """Return the decision for a pass, reusing cached results for the topics that have not changed.
 
@@ -627,7 +645,7 @@ class Controller:
         now, leases, cluster = self._monotonic(), self.view.leases, self.view.cluster
         self.liveness.observe(leases.values(), now)
         verdicts = self.liveness.verdicts(now)
-        live = verdicts.live
+        live = tuple(with_demotion(broker, self.view.state) for broker in verdicts.live)
         broker_count = cluster.replicas if cluster is not None else 0
         running = frozenset(broker.broker_id for broker in live)
         if running != self._running:
@@ -665,6 +683,7 @@ class Controller:
             live=live,
             disconnected=verdicts.disconnected,
             is_store_impaired=verdicts.is_store_impaired,
+            has_late_broker=verdicts.has_late_broker,
             has_slow_writes=self._queue.is_delayed(_SLOW_WRITES),
             is_status_due=self._is_status_due(now),
             known_brokers=sum(lease.held for lease in leases.values()),

@@ -1,0 +1,30 @@
+"""Reads the demotion from the cluster's objects, for the brokers and the controller. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from strandline_cluster.model import BrokerIdentity, BrokerLease, ClusterState
+from strandline_cluster.model.demotion import Demotion, parse_demotion
+from strandline_cluster.model.slow_peers import SlowCause
+
+
+def last_demotion(state: ClusterState | None) -> Demotion | None:
+    """Return the current or last demotion, or None if the cluster has had none."""
+    return parse_demotion(state.demotion) if state is not None else None
+
+
+def demoted_id(state: ClusterState | None, leases: Mapping[int, BrokerLease]) -> int | None:
+    """Return the id of the broker that is demoted now, if any."""
+    demotion = last_demotion(state)
+    if demotion is None or demotion.broker_id not in leases:
+        return None
+    return demotion.broker_id if demotion.applies_to(leases[demotion.broker_id]) else None
+
+
+def with_demotion(broker: BrokerIdentity, state: ClusterState | None) -> BrokerIdentity:
+    """Add the demotion, if it applies, to an identity that was read from a Lease."""
+    demotion = last_demotion(state)
+    if demotion is None or not demotion.applies_to(broker):
+        return broker
+    return broker._replace(demoted=True, unreachable=demotion.cause is SlowCause.UNREACHABLE)

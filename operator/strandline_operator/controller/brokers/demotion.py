@@ -1,0 +1,281 @@
+"""Decides when a slow broker is demoted, and when it returns (design section 4.6). This module does no I/O.
+
+Each broker names its slow peers in its Lease. A broker is a *suspect* if most of its live peers name it. Without such a
+broker, if two brokers name each other's network, the one with the higher id is a suspect. `strandline_cluster.transitions`
+has the effects of a demotion.
+
+    state      event                                                          next state
+    clear      one broker is the only suspect, and the cluster is stable      suspected
+    suspected  either is no longer true                                       clear
+    suspected  `CONFIRM_S` passes                                             demoted
+    demoted    the broker is no longer a suspect                              healing
+    healing    it is a suspect again                                          demoted
+    healing    the hold time passes                                           returned
+    returned   the same broker is the only suspect in a stable cluster        suspected
+    returned   `COOL_DOWN_MS` passes                                          clear
+    demoted,   the broker stops, a rolling update begins, an older broker     clear
+    healing    joins, or demotions are switched off
+
+The cluster is *stable* once all expected brokers, and at least three, have run for `STABLE_S` without draining, restarting
+or failing to renew their Leases.
+
+Only the beginning and the end of a demotion are stored. A new controller starts the other timers again, which only delays
+the next change.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from strandline_cluster.cluster_settings import SLOW_BROKER_DEMOTION, setting_or_default
+from strandline_cluster.demotions import demoted_id, last_demotion
+from strandline_cluster.formats import FORMAT_9
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, BrokerIdentity
+from strandline_cluster.model.demotion import ANNOTATION_DEMOTION, Demotion
+from strandline_cluster.model.slow_peers import SlowCause
+from strandline_cluster.patches import patch_annotation
+from strandline_cluster.reasons import Reason
+from strandline_cluster.recovery import is_store_older
+from strandline_operator.controller.actions import Notice, Patch
+from strandline_operator.controller.brokers.elections import expected_brokers
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.world import World
+
+STABLE_S: Final = 10.0
+"""Brokers keep naming a peer for this long, so a fault that has ended with a failover causes no demotion afterwards."""
+CONFIRM_S: Final = 3.0
+"""The Leases change one after another, so the first of several slow brokers briefly looks like the only one."""
+FIRST_HOLD_MS: Final = 60_000
+MAX_HOLD_MS: Final = 4 * 3_600_000
+HOLD_FACTOR: Final = 4
+RELAPSE_MS: Final = 24 * 3_600_000
+"""A demotion this soon after a return multiplies the hold time, because some faults show only under load."""
+COOL_DOWN_MS: Final = 600_000
+"""No other broker is demoted this soon after a return, because the slowness may be following the load."""
+_MIN_BROKERS: Final = 3
+_MIN_WITNESSES: Final = 2
+_LINK_CAUSES: Final = (SlowCause.NETWORK, SlowCause.UNREACHABLE)
+
+_Reports = Mapping[int, Mapping[int, SlowCause]]
+"""For each broker that is named as slow, the cause that each of its *witnesses* reports."""
+
+
+class Step(NamedTuple):
+    """What the control loop must do."""
+
+    write: Patch | None = None
+    wake_in_s: float | None = None
+    """When to call `Demoter.step` again, even if nothing changes."""
+
+
+class _Stopwatch:
+    """Measures for how long a value has been the same."""
+
+    def __init__(self) -> None:
+        self._value: object = None
+        self._since = 0.0
+
+    def observe(self, value: object, now: float) -> float:
+        """Record the current value, and return its age in seconds."""
+        if value != self._value:
+            self._value, self._since = value, now
+        return now - self._since
+
+
+class Demoter:
+    """The state machine of one controller."""
+
+    def __init__(self) -> None:
+        self._stable = _Stopwatch()
+        self._suspected = _Stopwatch()
+        self._healing = _Stopwatch()
+
+    def step(self, world: World, now: float) -> Step:
+        """Advance to the monotonic time `now`. Call this in every pass."""
+        last = last_demotion(world.state)
+        current = last if last is not None and not last.ended_at_ms else None
+        brokers = _stable_brokers(world)
+        stable_for_s = self._stable.observe(brokers, now)
+        # One witness is enough to continue a demotion, if it is the only live peer.
+        suspects = find_suspects(world, _MIN_WITNESSES if current is None else 1)
+
+        has_candidate = current is None and bool(brokers) and len(suspects) == 1
+        candidate_id = min(suspects) if has_candidate else None
+        suspected_for_s = self._suspected.observe(candidate_id, now)
+        is_healing = current is not None and current.broker_id not in suspects and not world.is_store_impaired
+        healing_for_s = self._healing.observe(current if is_healing else None, now)
+
+        if world.state is None or world.cluster is None or is_store_older(world.state, world.leases):
+            return Step()
+        if current is not None:
+            return _continue(
+                world, current, suspects.get(current.broker_id), healing_for_s if is_healing else None
+            )
+        if candidate_id is None:
+            return Step()
+        wait_s = max(
+            CONFIRM_S - suspected_for_s,
+            STABLE_S + CONFIRM_S - stable_for_s,
+            _cool_down_s(last, candidate_id, world.now_ms),
+        )
+        if wait_s > 0:
+            return Step(wake_in_s=wait_s)
+        return _begin(world, last, world.live_by_id[candidate_id], suspects[candidate_id])
+
+
+def _obstacle(world: World) -> str | None:
+    """Return why no broker may be demoted, or None."""
+    config = world.cluster.config if world.cluster is not None else {}
+    if not setting_or_default(config, SLOW_BROKER_DEMOTION):
+        return f"{SLOW_BROKER_DEMOTION} is false"
+    if world.format_version < FORMAT_9:
+        return "a broker has an older version"
+    if any(problem.reason is Reason.ROLLING_UPDATE for problem in world.outside):
+        return "a rolling update needs every broker in sync"
+    return None
+
+
+def _stable_brokers(world: World) -> tuple[BrokerIdentity, ...]:
+    """Return the expected brokers if a demotion could begin with them, and otherwise nothing."""
+    if world.cluster is None or world.is_store_impaired or world.has_late_broker or _obstacle(world):
+        return ()
+    expected_ids = expected_brokers(world.cluster.replicas, world.leases, world.state)
+    brokers = tuple(
+        broker for broker in world.live if broker.broker_id in expected_ids and not broker.draining
+    )
+    return brokers if len(brokers) >= max(len(expected_ids), _MIN_BROKERS) else ()
+
+
+def find_suspects(world: World, min_witnesses: int) -> dict[int, SlowCause]:
+    """Return the suspects by id, each with the cause that most of its witnesses report."""
+    reports = _confirmed_reports(world)
+    if not reports:
+        return {}
+    peers = _live_peers(world)
+    suspects: dict[int, SlowCause] = {}
+    for broker_id, witnesses in reports.items():
+        if len(witnesses) >= min_witnesses and 2 * len(witnesses) > len(peers[broker_id]):
+            causes = Counter(witnesses.values())
+            suspects[broker_id] = max(sorted(causes), key=causes.__getitem__)
+    return suspects or _ends_of_bad_links(reports)
+
+
+def _confirmed_reports(world: World) -> _Reports:
+    """Return what live brokers report about the current processes of live brokers.
+
+    An unreachable broker must confirm the report by naming its witness in turn. Otherwise it is dead, frozen or busy, and
+    its Lease decides.
+    """
+    named: dict[tuple[int, int], SlowCause] = {}
+    for witness_id in sorted(world.live_by_id.keys() & world.leases.keys()):
+        for peer in world.leases[witness_id].slow_peers:
+            broker = world.live_by_id.get(peer.broker_id)
+            if broker is not None and broker.incarnation == peer.incarnation:
+                named[peer.broker_id, witness_id] = peer.cause
+    reports: dict[int, dict[int, SlowCause]] = {}
+    for (broker_id, witness_id), cause in named.items():
+        if cause is not SlowCause.UNREACHABLE or named.get((witness_id, broker_id)) is cause:
+            reports.setdefault(broker_id, {})[witness_id] = cause
+    return reports
+
+
+def _live_peers(world: World) -> defaultdict[int, set[int]]:
+    """Return the live brokers that share a partition with each broker."""
+    placements = {
+        state.replicas for sets in world.sets for slice_ in sets.slices for state, _ in slice_.groups
+    }
+    peers: defaultdict[int, set[int]] = defaultdict(set)
+    for replicas in placements:
+        live_ids = world.live_by_id.keys() & replicas
+        for broker_id in live_ids:
+            peers[broker_id] |= live_ids - {broker_id}
+    return peers
+
+
+def _ends_of_bad_links(reports: _Reports) -> dict[int, SlowCause]:
+    """Return the higher id of each two brokers that name each other's network. Either one's demotion avoids the link."""
+    suspects: dict[int, SlowCause] = {}
+    for broker_id, witnesses in reports.items():
+        for witness_id, cause in witnesses.items():
+            reverse_cause = reports.get(witness_id, {}).get(broker_id)
+            if broker_id > witness_id and cause in _LINK_CAUSES and reverse_cause in _LINK_CAUSES:
+                suspects[broker_id] = cause
+    return suspects
+
+
+def _cool_down_s(last: Demotion | None, broker_id: int, now_ms: int) -> float:
+    if last is None or not last.has_recovered or last.broker_id == broker_id:
+        return 0.0
+    return (COOL_DOWN_MS - abs(now_ms - last.ended_at_ms)) / 1000  # The wall clock may have been set back.
+
+
+def _next_hold_ms(last: Demotion | None, now_ms: int) -> int:
+    if last is None or now_ms - last.ended_at_ms >= RELAPSE_MS:
+        return FIRST_HOLD_MS
+    return min(HOLD_FACTOR * last.hold_ms, MAX_HOLD_MS) if last.has_recovered else last.hold_ms
+
+
+def _begin(world: World, last: Demotion | None, broker: BrokerIdentity, cause: SlowCause) -> Step:
+    number = last.number + 1 if last is not None else 1
+    demotion = Demotion(
+        number, broker.broker_id, broker.incarnation, cause, _next_hold_ms(last, world.now_ms)
+    )
+    return _announce(world, demotion)
+
+
+def _continue(world: World, current: Demotion, cause: SlowCause | None, healing_for_s: float | None) -> Step:
+    """Decide about a demoted broker. `cause` is set while it is a suspect, and `healing_for_s` while it heals."""
+    obstacle = _obstacle(world)
+    if obstacle is not None:
+        return _end(world, current, obstacle)
+    if demoted_id(world.state, world.leases) is None:
+        return _end(world, current, "its process has stopped")
+    if cause is SlowCause.UNREACHABLE and current.cause is not cause:
+        return _announce(world, current._replace(cause=cause))  # This cause allows further elections.
+    if healing_for_s is None:
+        return Step()
+    remaining_s = current.hold_ms / 1000 - healing_for_s
+    if remaining_s > 0:
+        return Step(wake_in_s=remaining_s)
+    return _end(world, current._replace(has_recovered=True), "its peers no longer find it slow")
+
+
+def _announce(world: World, demotion: Demotion) -> Step:
+    notice = Notice(
+        CLUSTER, world.cluster_name, Reason.BROKER_DEMOTED.value, _describe(demotion), warning=True
+    )
+    return _store(world, demotion, notice)
+
+
+def _end(world: World, demotion: Demotion, why: str) -> Step:
+    message = f"broker {demotion.broker_id} is no longer demoted, because {why}"
+    notice = Notice(CLUSTER, world.cluster_name, "DemotionEnded", message)
+    return _store(world, demotion._replace(ended_at_ms=world.now_ms), notice)
+
+
+def _store(world: World, demotion: Demotion, notice: Notice) -> Step:
+    """Return the write of the record. It fails if another controller has changed the record."""
+    state = world.state
+    assert state is not None
+    tests, operations = patch_annotation(
+        ANNOTATION_DEMOTION, state.demotion, demotion.to_annotation(), has_annotations=state.has_annotations
+    )
+    return Step(
+        Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=(notice,))
+    )
+
+
+def _describe(demotion: Demotion) -> str:
+    return (
+        f"broker {demotion.broker_id} is demoted, because {demotion.cause.describe(demotion.broker_id)}; "
+        f"it returns after {demotion.hold_ms // 60_000} min without that fault"
+    )
+
+
+def demotion_problems(world: World) -> Iterator[Problem]:
+    """Yield the Cluster's problem while a broker is demoted."""
+    demotion = last_demotion(world.state)
+    if demotion is not None and demoted_id(world.state, world.leases) is not None:
+        yield Problem(Reason.BROKER_DEMOTED, f"{_describe(demotion)}. {Reason.BROKER_DEMOTED.advice}")

@@ -1,0 +1,72 @@
+"""The cluster moves away from one sick broker and takes it back, and demotes no broker for any other reason."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from tests.harness import demotions
+from tests.harness.timed_cluster import run_timed
+
+from strandline_broker.seams.usage import Usage
+
+CAUSES = {
+    "volume-125ms": "volume",
+    "volume-500ms": "volume",
+    "starved": "event loop",
+    "slow-links": "network",
+    "cut": "network",
+    "cut-one-way": "network",
+    "cannot-connect": "network",
+    "one-link-cut": "network",
+}
+HARMLESS = {
+    "equally slow volumes": demotions.equally_slow_volumes,
+    "one busy volume among slow ones": demotions.one_busy_volume_among_slow_ones,
+    "hot partition": demotions.hot_partition,
+    "saturated volumes": partial(
+        demotions.overload, sickness="volume-125ms", hot=Usage(0.3, 120e6), others=Usage(0.3, 120e6)
+    ),
+    "short freeze": partial(demotions.one_freeze, seconds=5),
+    "long freeze": partial(demotions.one_freeze, seconds=25),
+    "sleep": demotions.laptop_sleeps,
+    "dead node": demotions.node_dies_unnoticed,
+    "rolling restart": demotions.rolling_restart,
+}
+
+
+@pytest.mark.parametrize("sickness", CAUSES)
+def test_writes_recover_within_15_seconds(sickness):
+    run_timed(partial(demotions.lasting_fault, sickness=sickness, cause=CAUSES[sickness]))
+
+
+def test_the_second_freeze_demotes():
+    run_timed(partial(demotions.lasting_fault, sickness="freezes", cause="event loop", within_s=23))
+
+
+def test_one_of_six_brokers_is_demoted():
+    run_timed(partial(demotions.lasting_fault, sickness="volume-125ms", cause="volume"), brokers=6)
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [demotions.recovery, demotions.late_demotion, demotions.switch_off, demotions.update_with_slow_volume],
+)
+def test_the_course_of_a_demotion(scenario):
+    run_timed(scenario)
+
+
+@pytest.mark.parametrize("min_isr", [1, 2])
+@pytest.mark.parametrize("scenario", [demotions.second_broker_dies, demotions.second_broker_drains])
+def test_a_demoted_broker_rejoins_when_it_is_needed(scenario, min_isr):
+    run_timed(scenario, min_isr=min_isr)
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+def test_no_broker_is_demoted(name):
+    run_timed(HARMLESS[name])
+
+
+@pytest.mark.parametrize("sickness", ["volume-125ms", "cut"])
+def test_no_broker_of_a_slow_zone_is_demoted(sickness):
+    run_timed(partial(demotions.slow_zone, sickness=sickness), brokers=6)

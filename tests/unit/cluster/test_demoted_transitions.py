@@ -1,0 +1,44 @@
+"""A demotion never costs a partition its second copy, its minimum ISR or its leader."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from strandline_cluster import transitions
+from strandline_cluster.model import BrokerIdentity, ReplicaRef
+from strandline_cluster.placement import new_partition
+
+HEALTHY = {number: BrokerIdentity(number, 1, "first") for number in range(4)}
+
+
+def demoted(broker_id, *, unreachable=False):
+    return HEALTHY | {broker_id: HEALTHY[broker_id]._replace(demoted=True, unreachable=unreachable)}
+
+
+@pytest.mark.parametrize(("factor", "min_isr"), list(product((1, 2, 3, 4), (1, 2, 3))))
+def test_a_demoted_broker_leaves_only_an_isr_that_can_spare_it(factor, min_isr):
+    for sick in range(factor):
+        options = {"live": demoted(sick), "min_isr": min_isr}
+        state = transitions.react(new_partition(range(factor), HEALTHY), **options).state
+        leaving = transitions.removable_followers(state, **options)
+        state = transitions.shrink_isr(state, out_of_sync=leaving, min_isr=min_isr)
+        assert (sick in state.isr_ids) == (factor <= max(2, min_isr))
+        assert (state.leader == sick) == (factor == 1)
+        assert transitions.elect(state, prefer_first=True, **options).state is state
+
+
+@pytest.mark.parametrize(("unreachable", "leader"), [(False, 0), (True, 1)])
+def test_only_an_unreachable_leader_is_replaced_from_the_elr(unreachable, leader):
+    alone = transitions.shrink_isr(new_partition(range(3), HEALTHY), out_of_sync=(1, 2), min_isr=2)
+    assert (
+        transitions.react(alone, live=demoted(0, unreachable=unreachable), min_isr=2).state.leader == leader
+    )
+
+
+def test_a_move_does_not_wait_for_a_demoted_replica_that_stays():
+    moving = transitions.start_reassignment(new_partition(range(3), HEALTHY), (0, 3, 2))
+    copied = transitions.with_isr(moving, [ReplicaRef(number, 1) for number in (0, 1, 3)], min_isr=2)
+    assert not transitions.may_drop_old_replicas(copied, live=HEALTHY, min_isr=2)
+    assert transitions.may_drop_old_replicas(copied, live=demoted(2), min_isr=2)

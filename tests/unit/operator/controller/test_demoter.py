@@ -1,0 +1,141 @@
+"""The state machine of demotions, over times that are too long for a simulated cluster."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from strandline_cluster.demotions import demoted_id, last_demotion
+from strandline_cluster.formats import FORMAT_8, FORMAT_9
+from strandline_cluster.model import CLUSTER, BrokerLease, BrokerPhase, Cluster, ClusterState, new_object
+from strandline_cluster.model.slow_peers import SlowCause, SlowPeer
+from strandline_operator.controller.brokers import demotion
+from strandline_operator.controller.world import World
+
+STEP_S = 10
+DAY_S = 24 * 3600
+
+
+class Bench:
+    def __init__(self):
+        self.demoter = demotion.Demoter()
+        self.now = 0
+        self.cluster = Cluster.from_object(new_object(CLUSTER, "c", {"replicas": 3}, uid="u"))
+        self.state = ClusterState(cluster="c", has_annotations=True)
+        self.leases = {
+            number: BrokerLease(number, "first", 1, {}, state=BrokerPhase.RUNNING, format_version=FORMAT_9)
+            for number in range(3)
+        }
+        self.notices = []
+
+    @property
+    def demoted(self):
+        return demoted_id(self.state, self.leases)
+
+    def change(self, broker_id, **changes):
+        self.leases[broker_id] = replace(self.leases[broker_id], **changes)
+
+    def report(self, slow_id, cause=SlowCause.VOLUME):
+        """Let all other brokers name this one, or none if it is None."""
+        named = () if slow_id is None else (SlowPeer(slow_id, self.leases[slow_id].incarnation, cause),)
+        for number in self.leases:
+            self.change(number, slow_peers=() if number == slow_id else named)
+
+    def run(self, seconds, **observations):
+        live = tuple(lease.identity for lease in self.leases.values() if lease.held)
+        for _ in range(seconds // STEP_S):
+            self.now += STEP_S
+            world = World(
+                "c",
+                1000 * self.now,
+                self.cluster,
+                state=self.state,
+                live=live,
+                leases=self.leases,
+                **observations,
+            )
+            write = self.demoter.step(world, self.now).write
+            if write is not None:
+                assert [value or "" for _, value in write.tests] == [self.state.demotion]
+                self.state = replace(self.state, demotion=write.operations[0]["value"])
+                self.notices += [notice.reason for notice in write.notices]
+        return self.demoted
+
+
+@pytest.fixture
+def bench():
+    bench = Bench()
+    bench.report(2)
+    return bench
+
+
+def count_demotions_under_load(bench, seconds):
+    """The fault shows only while the broker has roles."""
+    while bench.now < seconds:
+        bench.report(2 if bench.demoted is None else None)
+        bench.run(2 * STEP_S)
+    return last_demotion(bench.state).number
+
+
+def test_a_fault_that_needs_load_causes_ten_demotions_a_day(bench):
+    assert count_demotions_under_load(bench, DAY_S) == 10
+
+
+def test_a_constant_hold_time_would_cause_more_within_an_hour(bench, monkeypatch):
+    monkeypatch.setattr(demotion, "HOLD_FACTOR", 1)
+    assert count_demotions_under_load(bench, 3600) > 10
+
+
+def test_a_second_broker_waits_for_the_first_and_for_the_cool_down(bench):
+    assert bench.run(30) == 2
+    bench.report(1)
+    assert bench.run(60) == 2
+    assert bench.run(600) is None
+    assert bench.run(10) == 1
+    assert bench.notices == ["BrokerDemoted", "DemotionEnded", "BrokerDemoted"]
+
+
+def test_a_restart_ends_the_demotion_without_raising_the_hold_time(bench):
+    assert bench.run(30) == 2
+    bench.change(2, incarnation="second")
+    assert bench.demoted is None
+    assert bench.run(60) is None, "the reports name the former process"
+    bench.report(2)
+    assert bench.run(30) == 2
+    assert last_demotion(bench.state).hold_ms == demotion.FIRST_HOLD_MS
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"state": BrokerPhase.DRAINING},
+        {"writable": False},
+        {"incarnation": ""},
+        {"format_version": FORMAT_8},
+        {"slow_peers": ()},
+    ],
+)
+def test_a_demotion_needs_two_healthy_and_current_witnesses(bench, change):
+    bench.change(0, **change)
+    assert bench.run(60) is None
+
+
+@pytest.mark.parametrize("observation", ["is_store_impaired", "has_late_broker"])
+def test_no_demotion_begins_while_leases_are_overdue(bench, observation):
+    assert bench.run(60, **{observation: True}) is None
+    assert bench.run(30) == 2
+
+
+def test_an_unreachable_broker_must_confirm_that_it_runs(bench):
+    bench.report(2, SlowCause.UNREACHABLE)
+    assert bench.run(60) is None
+    bench.change(2, slow_peers=tuple(SlowPeer(number, "first", SlowCause.UNREACHABLE) for number in (0, 1)))
+    assert bench.run(20) == 2
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"broker": 2}'])
+def test_a_malformed_record_is_replaced(bench, text):
+    bench.state = replace(bench.state, demotion=text)
+    assert bench.demoted is None
+    assert bench.run(30) == 2
