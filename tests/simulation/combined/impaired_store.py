@@ -24,6 +24,7 @@ from strandline_cluster.reasons import Reason
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
+    from tests.simulation.combined.checks import Finding
     from tests.simulation.journal import TopicPartition
 
     from strandline_cluster.model import Object
@@ -103,6 +104,8 @@ class ImpairedStore(Feature):
         # The times of the writes since the long impairment began, by kind and name. Leases are left out.
         self._writes: dict[tuple[str, str], list[float]] = {}
         self._is_named = False
+        # Reported last, because a search stops at the first violation, and an outage is the more important one.
+        self._findings: list[Finding] = []
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -175,6 +178,10 @@ class ImpairedStore(Feature):
             producer.client.process.kill()
         return True
 
+    def check(self) -> list[Finding]:
+        """See `Feature.check`."""
+        return self._findings
+
     async def _start_producers(self, topics: list[str]) -> list[LoyalProducer]:
         config = {"min.insync.replicas": "2", "remote.storage.enable": "false"}
         for name in topics:
@@ -210,7 +217,7 @@ class ImpairedStore(Feature):
             cluster.tells_of_ends = told
         await asyncio.sleep(_NAMED_WITHIN_S - _KILL_AFTER_S)
         if _must_be_named(how, party) and not self._is_named:
-            self.journal.violation(NOT_NAMED, f"the store is {how} for {party}")
+            self._findings.append((NOT_NAMED, f"the store is {how} for {party}"))
         await asyncio.sleep(_FAULT_S - _NAMED_WITHIN_S)
         self._check_writes(settled_at)
 
@@ -221,8 +228,8 @@ class ImpairedStore(Feature):
             else:
                 is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT
             if is_excessive:
-                self.journal.violation(
-                    TOO_MANY_WRITES, f"{len(times)} of {kind} {name}, until {times[-1]:.1f}"
+                self._findings.append(
+                    (TOO_MANY_WRITES, f"{len(times)} of {kind} {name}, until {times[-1]:.1f}")
                 )
 
     def _check_gaps(self, producers: list[LoyalProducer], limit_s: float) -> None:
