@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.combined.points import INTERVAL as POINT_INTERVAL
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.store import Impairment
 
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_cluster.model import CLUSTER, LEASE, PARTITION_SET
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, LEASE, PARTITION_SET
 from strandline_cluster.reasons import Reason
 
 if TYPE_CHECKING:
@@ -163,6 +165,7 @@ class ImpairedStore(Feature):
         self.journal.count("long store impairments")
         with self._impaired(how, party):
             await self._endure(how, party, kills=kills)
+            await self._check_coordinator(producers[0].client)
         self.world.cluster.node(0).start()
         await self._wait_until_stable()
 
@@ -221,10 +224,26 @@ class ImpairedStore(Feature):
         await asyncio.sleep(_FAULT_S - _NAMED_WITHIN_S)
         self._check_writes(settled_at)
 
+    async def _check_coordinator(self, client: SimClient) -> None:
+        """Check that every running broker names the current group coordinator."""
+        (offsets,) = self.world.live_partitions([CONSUMER_OFFSETS])
+        for node in self.world.cluster.nodes:
+            if not node.ready:
+                continue
+            response = await client.ask(
+                node.id, lambda cid, name: messages.find_coordinator(cid, name, "any")
+            )
+            _, coordinator = messages.read_coordinator(response)
+            if coordinator != offsets.state.leader:
+                self._findings.append((OUTAGE, f"{node.host} names broker {coordinator} as the coordinator"))
+
     def _check_writes(self, settled_at: float) -> None:
+        point_interval_s = float(self.world.schedule.settings.get(POINT_INTERVAL, "inf")) / 1000
         for (kind, name), times in self._writes.items():
             if kind == PARTITION_SET:
                 is_excessive = len(times) > _MAX_EARLY_WRITES_PER_SLICE or times[-1] > settled_at
+            elif kind == CLUSTER_STATE:  # It also records each restore point.
+                is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT + _FAULT_S / point_interval_s
             else:
                 is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT
             if is_excessive:
