@@ -180,6 +180,8 @@ class RollingUpdate:
         elif is_serving and self._controller.is_store_impaired:
             # The broker could neither hand over its partitions nor register again.
             outcome = Wait("brokers are not restarted until they can renew their Leases at the API server")
+        elif isinstance(outcome, Restart) and not is_serving and self._is_still_needed(outcome.broker_id):
+            outcome = Wait(f"broker {outcome.broker_id} is not restarted until it can reach the API server")
         match outcome:
             case Restart():
                 if changed_by_operator(stateful_set):
@@ -195,6 +197,13 @@ class RollingUpdate:
                 if not expected or any(broker.ready for broker in brokers):
                     self._turns.release(cluster)
                 return Progress(done=True)
+
+    def _is_still_needed(self, broker_id: int) -> bool:
+        """Return whether a broker with an expired Lease responds and is in an ISR. Its next process could not register."""
+        if not self._controller.is_disconnected(broker_id):
+            return False
+        partitions = _partitions(self._controller.view.partition_sets())
+        return any(broker_id in partition.state.isr_ids for partition in partitions)
 
     async def _take_turn(self, cluster: str) -> str:
         """Take a turn. Return an empty string on success, or else the name of a Cluster that must finish first."""

@@ -251,6 +251,11 @@ class Controller:
         """Whether most brokers cannot renew their Leases in time, so that no voluntary change should begin."""
         return self.liveness.verdicts(self._monotonic()).is_store_impaired
 
+    def is_disconnected(self, broker_id: int) -> bool:
+        """Return whether a broker responds although its Lease has expired."""
+        disconnected = self.liveness.verdicts(self._monotonic()).disconnected
+        return any(broker.broker_id == broker_id for broker in disconnected)
+
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
         """Move a broker's leaderships now instead of after its Lease expires, because its process is known to have ended.
 

@@ -188,3 +188,25 @@ def test_the_disruption_budget_admits_a_whole_batch_or_none_of_it():
 @pytest.mark.parametrize(("brokers", "size"), [(3, 20), (24, 48), (100, 200), (300, 256)])
 def test_leaderships_return_faster_in_a_larger_cluster(brokers, size):
     assert preferred_batch_size(brokers) == size
+
+
+def test_a_disconnected_broker_is_not_restarted_while_it_is_in_an_isr():
+    async def scenario():
+        fleet, client = Fleet(24), Pods()
+        fleet.pods[1] = pod(1, "old", ready=False)
+        leases = dict.fromkeys(fleet.live, SimpleNamespace(frozen=None))
+        del fleet.live[1]
+        state = SimpleNamespace(isr_ids=(1,))
+        orders = SimpleNamespace(
+            deleting=False, partitions=[state], first_partition=0, topic_name="orders", min_insync_replicas=1
+        )
+        view = SimpleNamespace(partition_sets=lambda: [orders], leases=leases, state=None)
+        controller = SimpleNamespace(view=view, live=lambda: fleet.live, is_disconnected=lambda _: True)
+        update = RollingUpdate(client, controller, "shop", "demo", lambda notice: None, Turns(1))
+        await update.step(fleet.stateful_set, fleet.pods.values())
+        assert client.calls == []
+        state.isr_ids = (0,)
+        await update.step(fleet.stateful_set, fleet.pods.values())
+        assert client.calls == ["delete b1"]
+
+    virtual_run.run(scenario())
