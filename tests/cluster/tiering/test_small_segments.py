@@ -9,6 +9,7 @@ from tests.harness.quiet_logs import check_age, most_segments, quiet_cluster, re
 from tests.harness.trio import trio
 
 from strandline_broker.log import small_segments
+from strandline_broker.log.spares import Spares
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.problems import Kind
 
@@ -106,6 +107,7 @@ def test_a_broker_starts_without_a_free_inode(tmp_path, crashes):
             await write_rounds(cluster, range(40))
             broker_id = three.leader().config.broker_id
             await (three.crash(broker_id) if crashes else three.stop(broker_id))
+            Spares(three.made.disk(broker_id)).remove_all()  # rolls use them up before the volume is full
             leave_inodes(three.made.disk(broker_id), 0)
             began = now()
             broker = await three.start(broker_id)

@@ -105,3 +105,17 @@ def test_a_deletion_needs_no_free_inode_and_takes_the_snapshots_along():
         ]
 
     virtually(test)
+
+
+def test_a_week_of_deadlines_leaves_only_the_allowance(monkeypatch):
+    monkeypatch.setattr(small_segments, "MAX_SMALL_SEGMENTS", 0)
+
+    async def test():
+        partition = quiet(32, message_timestamp_after_max_ms=1 << 40)
+        broker = Broker(partition)
+        for _ in range(2100):
+            add_segments(partition, 1)
+            assert await broker.check(times=1) == [32]
+        assert len(list(partition.log.disk.files())) < 3 * 32 + 25
+
+    virtually(test)
