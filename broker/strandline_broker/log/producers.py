@@ -740,7 +740,8 @@ def load_producers(
         )
         # The oldest snapshot of a full set is used anyway. Without it, the whole log would be replayed.
         can_start_earlier = len(candidates) > 1 or len(snapshots) < SNAPSHOTS_KEPT
-        if may_hide_unsettled and can_start_earlier:
+        # A snapshot at the first segment has no earlier batch to replay, and is the only state of offloaded batches.
+        if may_hide_unsettled and can_start_earlier and offset > replay_from:
             skipped.insert(0, candidates.pop())
             continue
         producers.load(entries, offset, now_ms)

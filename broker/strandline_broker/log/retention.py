@@ -374,7 +374,9 @@ class LocalRetention:
         for log in sorted(filter(self._released_count, self._logs), key=self._released_count, reverse=True):
             missing_segments = math.ceil((wanted - freed) / _FILES_PER_SEGMENT)
             count = min(self._released_count(log), missing_segments, _MAX_SEGMENTS_PER_DELETION)
-            if count <= 0 or _without_splitting_removals(log, count) == 0:
+            if count > 0:
+                count = _without_splitting_removals(log, count)
+            if count <= 0:
                 continue
             started_s, oldest = self._clock.monotonic(), log.segments[0]
             try:

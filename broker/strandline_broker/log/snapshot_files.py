@@ -27,6 +27,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
+def expendable_snapshots(offsets: list[int], first_segment_offset: int) -> list[int]:
+    """Return those of the ascending `offsets` whose snapshots only shorten a replay.
+
+    The two newest snapshots stay. So does the oldest usable one, which has the producers of offloaded batches.
+    """
+    oldest_usable = next((offset for offset in offsets if offset >= first_segment_offset), None)
+    return [offset for offset in offsets[:-2] if offset != oldest_usable]
+
+
 class SnapshotFiles:
     """The producer snapshots in one log's directory. Iterating yields their offsets."""
 
@@ -74,7 +83,7 @@ class SnapshotFiles:
         def remove_oldest() -> None:
             # Later snapshots are not counted, because their writes are still queued and may fail.
             while not self._is_log_offline() and self._count_through(offset) > SNAPSHOTS_KEPT:
-                self._remove_oldest()
+                self._remove_in_background(self.offsets[0])
 
         def discard(error: OSError) -> None:
             # A partial file would displace a good snapshot, and the scrub would report it as damage.
@@ -92,18 +101,19 @@ class SnapshotFiles:
         """Return the number of snapshots at or below `offset`."""
         return sum(listed <= offset for listed in self.offsets)
 
-    def keep_newest(self, count: int) -> None:
-        """Remove all but the newest `count` snapshots. A failure is only logged."""
-        while len(self.offsets) > count:
-            self._remove_oldest()
+    def remove_expendable(self, first_segment_offset: int) -> None:
+        """Remove the `expendable_snapshots`. A failure is only logged."""
+        for offset in expendable_snapshots(self.offsets, first_segment_offset):
+            self._remove_in_background(offset)
 
     def remove_below(self, offset: int) -> None:
         """Remove the snapshots below `offset`, except the log's newest one. A failure is only logged."""
         while len(self.offsets) > 1 and self.offsets[0] < offset:
-            self._remove_oldest()
+            self._remove_in_background(self.offsets[0])
 
-    def _remove_oldest(self) -> None:
-        path = snapshot_path(self._directory, self.offsets.pop(0))
+    def _remove_in_background(self, offset: int) -> None:
+        self.offsets.remove(offset)
+        path = snapshot_path(self._directory, offset)
         warn = partial(logger.warning, "cannot remove %s: %s", path)
         self._changes.add(partial(self._disk.remove, path), failed=warn, background=True)
 

@@ -5,7 +5,7 @@ same threshold as `disk_space` does for bytes, and reports a shortage that remai
 append needs no inode. Without a bucket, no segment may be deleted, but the watch still measures and reports.
 
 A deletion first writes the new log start to a new file, and a broker's start creates files too. If hardly any inode is
-free, both begin by removing old producer snapshots, which only shorten the replay after a truncation.
+free, both begin by removing the producer snapshots that only shorten a replay.
 """
 
 from __future__ import annotations
@@ -14,7 +14,15 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from strandline_broker.log.names import SNAPSHOT_SUFFIX, parse_hidden_directory, parse_log_directory
+from strandline_broker.log.names import (
+    LOG_SUFFIX,
+    SNAPSHOT_SUFFIX,
+    parse_hidden_directory,
+    parse_log_directory,
+    split_name,
+)
+from strandline_broker.log.producers import snapshot_path
+from strandline_broker.log.snapshot_files import expendable_snapshots
 from strandline_broker.problems import Kind
 from strandline_broker.replica.disk_pressure import HYSTERESIS
 from strandline_broker.server.disk_health import RESERVE_FILE
@@ -33,7 +41,6 @@ logger = logging.getLogger(__name__)
 
 _EXHAUSTED_BELOW: Final = 64
 """With fewer free inodes, the spare files and a few rolls could take the last one."""
-_SNAPSHOTS_KEPT: Final = 2
 _DEFAULT_REPORT_RATIO: Final = 0.85
 """The usage that is reported if the disk's thresholds are disabled."""
 
@@ -99,7 +106,7 @@ class InodeWatch:
             for log in logs:
                 # A queued snapshot may fail, and must not count as one of those that are kept.
                 if not log.failed and not log.changes.pending:
-                    log.snapshots.keep_newest(_SNAPSHOTS_KEPT)
+                    log.snapshots.remove_expendable(log.segments[0].base_offset)
 
 
 def free_inodes_for_start(disk: Disk) -> None:
@@ -115,8 +122,14 @@ def free_inodes_for_start(disk: Disk) -> None:
         if not (parse_log_directory(directory) or parse_hidden_directory(directory)):
             continue
         try:
-            snapshots = sorted(name for name in disk.listdir(directory) if name.endswith(SNAPSHOT_SUFFIX))
-            for name in snapshots[:-_SNAPSHOTS_KEPT]:
-                disk.remove(f"{directory}/{name}")
+            _remove_expendable_snapshots(disk, directory)
         except OSError as error:
             logger.warning("%s: cannot remove old producer snapshots: %s", directory, error)
+
+
+def _remove_expendable_snapshots(disk: Disk, directory: str) -> None:
+    files = sorted(map(split_name, disk.listdir(directory)))
+    first_segment_offset = next((offset for offset, suffix in files if suffix == LOG_SUFFIX), 0)
+    snapshots = [offset for offset, suffix in files if suffix == SNAPSHOT_SUFFIX]
+    for offset in expendable_snapshots(snapshots, first_segment_offset):
+        disk.remove(snapshot_path(directory, offset))

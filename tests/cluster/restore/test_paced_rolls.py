@@ -9,6 +9,7 @@ from tests.harness.txn.cluster import leader_of
 
 from strandline_broker.tiering.points import cuts
 from strandline_broker.tiering.points.messages import Step
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 async def write_to_all(cluster, partitions):
@@ -53,6 +54,24 @@ def test_a_short_interval_raises_the_pace_and_a_flush_has_none(
                 await cluster.take_point()
             times_ms = roll_times_ms(logs)
             assert shortest_ms <= max(times_ms) - min(times_ms) <= longest_ms
+
+    run(test())
+
+
+def test_a_flush_does_not_wait_for_the_turns_of_a_running_point(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        cuts.PartitionCuts, "_roll_delays_s", lambda self, _: dict.fromkeys(self._frozen, 100)
+    )
+
+    async def test():
+        async with source(tmp_path) as cluster:
+            await write_to_all(cluster, 3)
+            taking = asyncio.ensure_future(cluster.take_point())
+            await asyncio.sleep(5)
+            assert not taking.done()
+            async with asyncio.timeout(15):
+                assert (await request_flush(cluster.store, "test", "flush")).is_complete
+            assert not (await taking).uncovered
 
     run(test())
 

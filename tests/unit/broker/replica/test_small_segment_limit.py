@@ -6,9 +6,11 @@ import pytest
 from tests.harness.replica.tiered_support import NOW_MS, LoopClock, append, led
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.log import small_segments
+from strandline_broker.log import retention, small_segments
 from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
 from strandline_broker.log.retention import LocalRetention
+from strandline_broker.server.inodes import free_inodes_for_start
 from strandline_broker.wire.fetch_tags import NO_GUARD
 
 
@@ -103,6 +105,39 @@ def test_a_deletion_needs_no_free_inode_and_takes_the_snapshots_along():
         assert [name for name in log.disk.listdir(log.directory) if name.endswith(".snapshot")] == [
             f"{30:020d}.snapshot"
         ]
+
+    virtually(test)
+
+
+@pytest.mark.parametrize("is_at_start", [False, True])
+def test_the_producers_of_offloaded_batches_survive_a_shortage_of_inodes(is_at_start):
+    log = quiet(1).log
+    for _ in range(6):
+        marker = {"producer_id": 8, "producer_epoch": 0, "coordinator_epoch": 0, "transaction_version": 1}
+        log.stage_marker(1, NOW_MS, committed=True, **marker)
+        log.commit()
+        log.roll(NOW_MS)
+    retention.delete_oldest(log, 2)
+    log.close()
+    if is_at_start:
+        log.disk.max_inodes = 50
+        free_inodes_for_start(log.disk)
+    else:
+        log.snapshots.remove_expendable(log.start_offset)
+    # All snapshots are above this high watermark and follow a marker, so the load prefers the oldest one.
+    opened = Log.open(log.disk, log.directory, log.config, now_ms=NOW_MS, clean=True, high_watermark=0)
+    assert list(opened.snapshots) == [4, 8, 9]
+    assert {producer.producer_id for producer in opened.producers} == {7, 8}
+
+
+def test_segments_that_must_stay_together_keep_their_indexes(monkeypatch):
+    monkeypatch.setattr(retention, "_without_splitting_removals", lambda log, count: 2)
+
+    async def test():
+        broker = Broker(quiet(10))
+        (log,) = broker.logs
+        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 6
+        assert sum(name.endswith(".timeindex") for name in log.disk.listdir(log.directory)) == 8
 
     virtually(test)
 
