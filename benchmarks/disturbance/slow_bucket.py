@@ -6,15 +6,17 @@ The tests' S3 server, moto, would need more CPU than the broker.
 from __future__ import annotations
 
 import asyncio
+import bisect
 import ctypes
 import os
 import random
 import re
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch
+from urllib.parse import unquote
 
 from aiohttp import web
 from tests.harness.ports import reserve_ports
@@ -24,6 +26,8 @@ from benchmarks.disturbance.children import Child, Shared
 from benchmarks.systems import HOST
 
 MIN_LATENCY_MS, MAX_LATENCY_MS = 30, 50
+_PREFIX = "backfill"
+_KEYS_PER_PAGE = 1000
 _CHECKSUM = "x-amz-checksum-crc32c"
 _CREDENTIALS = {
     "AWS_ACCESS_KEY_ID": "unused",
@@ -40,66 +44,95 @@ class Downloads(Shared):
 
 
 @contextmanager
-def serve() -> Iterator[tuple[S3Bucket, Downloads]]:
-    """Run the server. Processes that start within the block get its credentials instead of the user's."""
+def serve(
+    latency_range_ms: tuple[int, int] = (MIN_LATENCY_MS, MAX_LATENCY_MS),
+    objects: Mapping[str, bytes] | None = None,
+) -> Iterator[tuple[S3Bucket, Downloads]]:
+    """Run the server with these objects. Processes that start in the block get its credentials instead of the user's."""
     port = reserve_ports()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     with (
         patch.dict(os.environ, environment | _CREDENTIALS, clear=True),
-        Child(partial(_run, port), Downloads).running() as downloads,
+        Child(partial(_run, port, latency_range_ms, objects or {}), Downloads).running() as downloads,
     ):
-        yield S3Bucket(f"http://{HOST}:{port}", "benchmark", "backfill"), downloads
+        yield S3Bucket(f"http://{HOST}:{port}", "benchmark", _PREFIX), downloads
 
 
-def _run(port: int, downloads: Downloads) -> None:
+def _run(
+    port: int, latency_range_ms: tuple[int, int], objects: Mapping[str, bytes], downloads: Downloads
+) -> None:
     def report_ready(_banner: str) -> None:
         downloads.is_ready = True
 
     application = web.Application(client_max_size=1 << 30)
-    application.router.add_route("*", "/{path:.*}", _Server(downloads).handle)
+    application.router.add_route("*", "/{path:.*}", _Server(downloads, latency_range_ms, objects).handle)
     web.run_app(application, host=HOST, port=port, print=report_ready, handle_signals=False)
 
 
 class _Server:
-    def __init__(self, downloads: Downloads) -> None:
+    def __init__(
+        self, downloads: Downloads, latency_range_ms: tuple[int, int], objects: Mapping[str, bytes]
+    ) -> None:
         self._downloads = downloads
-        self._objects: dict[str, bytes] = {}
+        self._latency_range_ms = latency_range_ms
+        self._objects = {f"{_PREFIX}/{key}": data for key, data in objects.items()}
+        self._sorted_keys = sorted(self._objects)
         self._parts_by_upload: dict[str, dict[int, bytes]] = {}
 
     async def handle(self, request: web.Request) -> web.Response:
         key, body = request.path[1:].partition("/")[2], await request.read()
         if self._downloads.is_started:
-            await asyncio.sleep(random.uniform(MIN_LATENCY_MS, MAX_LATENCY_MS) / 1000)
+            await asyncio.sleep(random.uniform(*self._latency_range_ms) / 1000)
         if "list-type" in request.query:
-            return self._list(request.query.get("prefix", ""))
+            return self._list(request.query)
         if "delete" in request.query or request.method == "DELETE":
             for deleted in re.findall("<Key>(.*?)</Key>", body.decode()) or [key]:
-                self._objects.pop(deleted, None)
+                if self._objects.pop(deleted, None) is not None:
+                    self._sorted_keys.remove(deleted)
             return _xml("DeleteResult")
         if request.method in ("PUT", "POST"):
             return self._upload(request, key, body)
         return self._get(request, key)
 
-    def _list(self, prefix: str) -> web.Response:
-        entries = (
-            f"<Contents><Key>{key}</Key><Size>{len(data)}</Size></Contents>"
-            for key, data in sorted(self._objects.items())
-            if key.startswith(prefix)
+    def _list(self, query: Mapping[str, str]) -> web.Response:
+        prefix, after = (
+            query.get("prefix", ""),
+            query.get("continuation-token") or query.get("start-after", ""),
         )
+        first = max(
+            bisect.bisect_left(self._sorted_keys, prefix), bisect.bisect_right(self._sorted_keys, after)
+        )
+        page_size = int(query.get("max-keys", _KEYS_PER_PAGE))
+        keys = [key for key in self._sorted_keys[first : first + page_size] if key.startswith(prefix)]
+        entries = [
+            f"<Contents><Key>{key}</Key><Size>{len(self._objects[key])}</Size></Contents>" for key in keys
+        ]
+        if len(keys) == page_size:
+            entries.append(
+                f"<IsTruncated>true</IsTruncated><NextContinuationToken>{keys[-1]}</NextContinuationToken>"
+            )
         return _xml("ListBucketResult", "".join(entries))
+
+    def _store(self, key: str, data: bytes) -> None:
+        if key not in self._objects:
+            bisect.insort(self._sorted_keys, key)
+        self._objects[key] = data
 
     def _upload(self, request: web.Request, key: str, body: bytes) -> web.Response:
         query = request.query
+        if source := request.headers.get("x-amz-copy-source"):
+            self._store(key, self._objects[unquote(source).lstrip("/").partition("/")[2]])
+            return _xml("CopyObjectResult", "<ETag>unused</ETag>")
         if "uploads" in query:
             return _xml("InitiateMultipartUploadResult", f"<UploadId>{uuid.uuid4()}</UploadId>")
         if request.method == "POST":
             parts = self._parts_by_upload.pop(query["uploadId"])
-            self._objects[key] = b"".join(parts[number] for number in sorted(parts))
+            self._store(key, b"".join(parts[number] for number in sorted(parts)))
             return _xml("CompleteMultipartUploadResult", "<ETag>unused</ETag>")
         if "uploadId" in query:
             self._parts_by_upload.setdefault(query["uploadId"], {})[int(query["partNumber"])] = body
         else:
-            self._objects[key] = body
+            self._store(key, body)
         response = web.Response(headers={"ETag": "unused"})
         if _CHECKSUM in request.headers:
             response.headers[_CHECKSUM] = request.headers[_CHECKSUM]

@@ -108,6 +108,14 @@ def mount(
         yield disk
 
 
+def remount(directory: Path) -> None:
+    """Unmount a volume and mount it again, which empties the kernel's caches of its files and directories."""
+    columns = run_to_end(["findmnt", "--noheadings", "--output", "SOURCE,OPTIONS", str(directory)])
+    device, options = columns.decode().split()
+    run_to_end(["umount", str(directory)])
+    run_to_end(["mount", "-o", f"{options},noinit_itable", device, str(directory)])
+
+
 @contextmanager
 def _loop_device(image: Path) -> Iterator[Path]:
     device = run_to_end(["losetup", "--find", "--show", "--direct-io=on", str(image)]).decode().strip()
