@@ -58,7 +58,10 @@ CMD ["--help"]
 
 FROM runtime AS iceberg
 COPY --from=build-iceberg /opt/strandline /opt/strandline
-RUN python -c 'import pyiceberg, strandline_cli.table.writer'
+# pyiceberg imports the clients of AWS, Azure and Google only when a catalog needs them, so the build checks them.
+RUN python -c 'import pyiceberg, strandline_cli.table.writer' \
+    && python -c 'import adlfs, azure.identity, boto3, gcsfs, google.auth.transport.requests, packaging, s3fs' \
+    && python -c 'from pyarrow.fs import AzureFileSystem, GcsFileSystem, S3FileSystem'
 
 # The last stage is the default target.
 FROM runtime AS brokers

@@ -12,8 +12,9 @@ from tests.harness import patch_guard_plugin, search
 
 from strandline_broker.seams.collector import raise_gc_threshold
 
-# Without credentials, the AWS libraries query the instance metadata service. No test may do that.
+# Without credentials, AWS's and Google's libraries query the instance metadata service. No test may do that.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+os.environ["NO_GCE_CHECK"] = "true"
 
 raise_gc_threshold()  # as brokers do
 search.configure_hypothesis()

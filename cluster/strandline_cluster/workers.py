@@ -100,11 +100,21 @@ def _table_ready_message(report: Mapping[str, Any]) -> str:
     return f"{plural(report['rows'], 'row')} committed, {report['errorRows']} with errors"
 
 
+_TABLE_PROGRESS: Final = (
+    "lag",
+    "rows",
+    "errorRows",
+    "partialRows",
+    "failedRows",
+    "lastCommitTime",
+    "lastErrorTime",
+    "lastErrorCause",
+)
 WRITER: Final = WorkerKind(
     kind=TABLE,
     role="writer",
     work="the writer",
     not_reporting=Reason.WRITER_NOT_REPORTING,
-    copied_fields={name: name for name in ("lag", "rows", "errorRows", "lastCommitTime")},
+    copied_fields={name: name for name in _TABLE_PROGRESS},
     ready_message=_table_ready_message,
 )

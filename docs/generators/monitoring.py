@@ -53,7 +53,8 @@ def _operator_rows() -> Iterator[tuple[str, ...]]:
     operator.track_brokers("namespace", "name", controller)
     mirror: Any = ("Mirror", cluster.meta, {"lag": 0, "lagSeconds": 0})
     operator.track_mirrors(lambda: [(("namespace", "name"), [mirror])])
-    progress = {"lag": 0, "rows": 0, "errorRows": 0, "lastCommitTime": "1970-01-01T00:00:00Z"}
+    counts = dict.fromkeys(("lag", "rows", "errorRows", "partialRows", "failedRows"), 0)
+    progress = counts | dict.fromkeys(("lastCommitTime", "lastErrorTime"), "1970-01-01T00:00:00Z")
     iceberg_table: Any = ("Table", cluster.meta, progress)
     operator.track_tables(lambda: [(("namespace", "name"), [iceberg_table])])
     for family in operator.registry.collect():

@@ -89,7 +89,7 @@ def export_without_and_with_the_extra(strandline: Path, wheel: Path, folder: Pat
             command, cwd=folder, capture_output=True, text=True, timeout=BUILD_S, check=False
         )
         assert done.returncode == 1
-        assert f'in your clone of Strandline: {python} -m pip install ".[arrow]"' in done.stderr
+        assert f"pip --python {python} install 'ptars" in done.stderr
     run(*PIP, "--python", python, "install", "--no-compile", f"{wheel}[arrow]", folder=folder)
     assert run(*export, folder=folder) == "wrote 2 rows to orders.parquet, with 0 errors\n"
     assert run(python, "-c", program, folder=folder) == "[b'hello tide', b'low tide']\n"
@@ -110,7 +110,7 @@ def write_table_without_and_with_the_extra(strandline: Path, wheel: Path, folder
             command, cwd=folder, capture_output=True, text=True, timeout=BUILD_S, check=False
         ).stderr
 
-    assert f'{python} -m pip install ".[iceberg]"' in error()
+    assert f"the extra `iceberg` with: pip --python {python} install" in error()
     run(*PIP, "--python", python, "install", "--no-compile", f"{wheel}[iceberg]", folder=folder)
     assert "SourceUnavailable" in error()
     assert list(folder.glob("warehouse/**/*.metadata.json"))

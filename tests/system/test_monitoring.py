@@ -27,7 +27,7 @@ from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.restore_points import points_of
 from strandline_operator.controller.topics.pending_retention import Delay
-from strandline_operator.kopf_app.metrics import OperatorMetrics
+from strandline_operator.kopf_app.metrics import Observed, OperatorMetrics
 
 ROOT = Path(__file__).resolve().parents[2]
 FILES = ROOT / "charts" / "strandline" / "files"
@@ -104,6 +104,9 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             operator = OperatorMetrics()
             operator.add_cluster("shop", "demo")
             operator.track_brokers("shop", "demo", made.controller)
+            errors = {"lastErrorTime": "2026-01-01T00:00:00Z", "lastErrorCause": "a new field"}
+            table = Observed("Table", made.controller.view.cluster.meta, errors)
+            operator.track_tables(lambda: [(("shop", "demo"), [table])])
             text += generate_latest(operator.registry).decode()
     labels: dict[str, set[str]] = defaultdict(set, up=set())
     for family in text_string_to_metric_families(text):

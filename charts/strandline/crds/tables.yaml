@@ -37,7 +37,7 @@ spec:
           jsonPath: .status.lag
         - name: Errors
           type: integer
-          description: Rows whose record could not be decoded. Empty if unknown.
+          description: Rows that are partial or failed. Empty if unknown.
           jsonPath: .status.errorRows
         - name: Last-Commit
           type: date
@@ -141,6 +141,21 @@ spec:
                       type: string
                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                       maxLength: 253
+                serviceAccount:
+                  description: >-
+                    The writer's own ServiceAccount, `<name>-table`, through which a cloud provider can grant access to the
+                    catalog and the storage without keys. A change replaces the pod.
+                  type: object
+                  properties:
+                    annotations:
+                      description: >-
+                        Annotations such as eks.amazonaws.com/role-arn, azure.workload.identity/client-id or
+                        iam.gke.io/gcp-service-account.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties:
+                        type: string
+                        maxLength: 2048
                 table:
                   description: >-
                     The Iceberg table with its namespace, such as shop.orders. The writer creates both if they are missing.
@@ -218,10 +233,20 @@ spec:
                     onIncompatible:
                       description: >-
                         What happens to records whose type the table's column cannot take. Stall waits for a user, and KeepRaw
-                        stores them as rows with errors.
+                        stores them as partial rows, with the other fields, error and raw.
                       type: string
                       enum: [Stall, KeepRaw]
                       default: Stall
+                    ignoreUnknownFields:
+                      description: >-
+                        Whether to drop the fields that are not declared. By default, such a record becomes a partial row,
+                        whose raw has all fields.
+                      type: boolean
+                    sparkTypes:
+                      description: >-
+                        Whether new columns get only types that Spark reads, so that a time of day is a string. Existing
+                        columns keep their types.
+                      type: boolean
                 commitInterval:
                   description: >-
                     How long rows wait for a commit, from 1s to 1h. Each commit adds files, which another engine must merge.
@@ -261,7 +286,7 @@ spec:
                         minimum: 0
             status:
               description: >-
-                The progress. The fields lag, rows, errorRows and lastCommitTime are unset while the writer does not report.
+                The progress. The counts, the times and the cause are unset while the writer does not report.
               type: object
               default: {observedGeneration: -1} # Flux would take an object without a status for ready
               properties:
@@ -281,9 +306,24 @@ spec:
                   type: integer
                   format: int64
                 errorRows:
-                  description: Committed rows whose record could not be decoded.
+                  description: Committed rows that are partial or failed.
                   type: integer
                   format: int64
+                partialRows:
+                  description: The errorRows that have every field that fits.
+                  type: integer
+                  format: int64
+                failedRows:
+                  description: The errorRows whose value could not be decoded.
+                  type: integer
+                  format: int64
+                lastErrorTime:
+                  description: Time of the last commit with partial or failed rows.
+                  type: string
+                  format: date-time
+                lastErrorCause:
+                  description: The commonest cause in that commit, without the values of records.
+                  type: string
                 lastCommitTime:
                   description: Time of the last commit. An idle topic causes no commits.
                   type: string
@@ -349,6 +389,21 @@ spec:
                       description: Rows with errors at that time.
                       type: integer
                       format: int64
+                    partialRows:
+                      description: The errorRows that have every field that fits.
+                      type: integer
+                      format: int64
+                    failedRows:
+                      description: The errorRows whose value could not be decoded.
+                      type: integer
+                      format: int64
+                    lastErrorTime:
+                      description: Time of the last commit with partial or failed rows.
+                      type: string
+                      format: date-time
+                    lastErrorCause:
+                      description: The commonest cause in that commit, without the values of records.
+                      type: string
                     lastCommitTime:
                       description: The last commit before that time.
                       type: string

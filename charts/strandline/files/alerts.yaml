@@ -133,6 +133,26 @@ groups:
           summary: "Table {{ $labels.object_namespace }}/{{ $labels.name }} gets no new rows"
           description: "The topic's retention may delete records that the table lacks. The Table's condition Ready has the cause."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
+      # Resolves two hours after the last commit with such rows.
+      - alert: StrandlineTableRowErrors
+        expr: >-
+          time() - max by (cluster_namespace, name, cause) (strandline_operator_table_last_error_timestamp_seconds) < 7200
+        labels:
+          severity: warning
+        annotations:
+          summary: "Table {{ $labels.cluster_namespace }}/{{ $labels.name }} gets partial or failed rows"
+          description: "Queries miss values that only the column raw has. The commonest cause: {{ $labels.cause }}"
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/iceberg.md#partial-and-failed-rows
+      - alert: StrandlineTableSnapshotGap
+        expr: >-
+          max by (object_namespace, name) (strandline_operator_condition{kind="Table", type="SnapshotGap", status="True"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The history of Table {{ $labels.object_namespace }}/{{ $labels.name }} has a gap"
+          description: "An engine with Iceberg before 1.10 may delete live rows. The Table's condition SnapshotGap has the remedy."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/tables.md#snapshots
       - alert: StrandlineBrokersNotReporting
         expr: strandline_operator_condition{kind="Cluster", type="Ready", reason="BrokersNotReporting"} > 0
         for: 2m

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import importlib.util
-import shlex
-import sys
+
+from strandline_cli.extras import install_advice
 
 _MODULES = ("pyarrow", "ptars")
 
@@ -14,7 +14,6 @@ def require_arrow() -> None:
     for name in _MODULES:
         if importlib.util.find_spec(name) is None:
             raise ModuleNotFoundError(
-                f"reading a topic as Arrow or Parquet needs {name}; run this in your clone of Strandline: "
-                f'{shlex.quote(sys.executable)} -m pip install ".[arrow]"',
+                f"reading a topic as Arrow or Parquet needs {name}; {install_advice('arrow')}",
                 name=name,
             )

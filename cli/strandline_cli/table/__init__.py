@@ -2,7 +2,7 @@
 
     follower ──▶ backlog ──▶ converter ──▶ data_files ──▶ commit ──▶ iceberg_table
     history                  values                       snapshots  catalog
-                             schema                       expiry
+                             schema                       expiry     storage
                                                           retention
 
 The first row uses the modules below it. Call `extra.require_iceberg` before importing any module except `access`.

@@ -30,6 +30,8 @@ from pyiceberg.io import FileIO
 from pyiceberg.typedef import EMPTY_DICT, Properties
 
 from strandline_cli.errors import CommandError
+from strandline_cli.extras import install_advice
+from strandline_cli.table import storage
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model.table import TableReason
 
@@ -41,6 +43,7 @@ _CLASS_PROPERTIES: Final = ("py-io-impl", "s3.retry-strategy-impl", "write.py-lo
 _TRUSTED_PACKAGES: Final = ("pyiceberg.", "pyarrow.")
 _AUTH_TYPES: Final = ("noop", "basic", "oauth2", "legacyoauth2", "google", "entra")
 """pyiceberg takes any other type for the name of a class."""
+_GOOGLE_SCOPE: Final = "https://www.googleapis.com/auth/cloud-platform"
 _SECRET_NAME: Final = re.compile(
     r"secret|token|credential|password|key|header\.|connection-string", re.IGNORECASE
 )
@@ -156,7 +159,12 @@ def open_catalog(properties: Mapping[str, str], failures: Failures | None = None
     name = settings.pop("name", "default")
     if "s3.endpoint" in settings and "client.region" not in settings:
         settings.setdefault("s3.region", "us-east-1")  # Otherwise pyiceberg asks AWS for the bucket's region.
+    storage.configure_clients()
     if kind == "rest":
+        settings.setdefault(
+            "rest.sigv4.max-retries", "0"
+        )  # The writer retries, and reports the failure meanwhile.
+        _set_scopes(settings.get("auth", {}))
         return _RestCatalog(name, failures or Failures(), **settings)
     from pyiceberg.catalog.sql import SqlCatalog
 
@@ -164,6 +172,16 @@ def open_catalog(properties: Mapping[str, str], failures: Failures | None = None
         # The metadata stores locations, and readers have other working directories.
         settings["warehouse"] = str(Path(settings["warehouse"]).expanduser().absolute())
     return SqlCatalog(name, **settings)
+
+
+def _set_scopes(auth: dict[str, Any]) -> None:
+    """Turn the OAuth scopes of Google and Entra ID into the lists that pyiceberg expects."""
+    if auth.get("type") == "google":
+        # A service account gets no token without a scope.
+        auth.setdefault("google", {}).setdefault("scopes", _GOOGLE_SCOPE)
+    for provider in ("google", "entra"):
+        if "scopes" in auth.get(provider, {}):
+            auth[provider]["scopes"] = auth[provider]["scopes"].replace(",", " ").split()
 
 
 def _nested(properties: Mapping[str, str]) -> dict[str, Any]:
@@ -197,7 +215,7 @@ class Failures:
             if not isinstance(value, str) or not _SECRET_NAME.search(name):
                 continue
             # A message may quote only a part of a value such as `user:password`, and may encode it for a URL.
-            for part in (value, *re.split(r"[:\s]", value)):
+            for part in (value, *re.split(r"[:;\s]", value)):
                 for secret in (part, quote(part, safe=""), quote_plus(part)):
                     self._secrets.pop(secret, None)
                     self._secrets[secret] = None
@@ -228,5 +246,13 @@ class Failures:
         except Exception as error:  # noqa: BLE001 - the libraries have no common base class
             raise ProblemError(
                 TableReason.CATALOG_UNAVAILABLE,
-                f"cannot {action} ({self.describe(error)}); check the catalog, its storage and its properties",
+                f"cannot {action} ({self.describe(error)}); {_advice_for(error)}",
             ) from None
+
+
+def _advice_for(error: Exception) -> str:
+    if isinstance(error, ImportError):
+        return install_advice("iceberg")
+    if "invalid_scope" in str(error):
+        return "set the catalog's property scope, which for Polaris is scope=PRINCIPAL_ROLE:ALL"
+    return "check the catalog, its storage and its properties"

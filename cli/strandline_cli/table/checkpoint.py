@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from strandline_broker.wire.batch import BatchHeader
-from strandline_cluster.model.table import TableIdentity
+from strandline_cluster.model.table import LastErrors, TableIdentity
 
 KEY: Final = "strandline.checkpoint"
 """The key under which the checkpoint is stored, both in a snapshot's summary and in the table's properties."""
@@ -74,9 +74,12 @@ class Checkpoint:
     rows: int
     """The number of rows that all commits so far have added."""
     error_rows: int
-    """How many of those rows have an error in place of a decoded key or value."""
+    """How many of those rows are partial or failed."""
     committed_ms: int
     """The wall-clock time at which the commit was prepared."""
+    partial_rows: int = 0
+    """How many of `error_rows` have every field that fits."""
+    last_errors: LastErrors | None = None
 
     def to_json(self) -> str:
         """Return the stored form."""
@@ -94,6 +97,13 @@ class Checkpoint:
             "committedMs": self.committed_ms,
             "partitions": partitions,
         }
+        if self.partial_rows:
+            fields["partialRows"] = self.partial_rows
+        if self.last_errors is not None:
+            fields["lastErrors"] = {
+                "committedMs": self.last_errors.committed_ms,
+                "cause": self.last_errors.cause,
+            }
         return orjson.dumps(fields).decode()
 
     @classmethod
@@ -114,6 +124,8 @@ class Checkpoint:
                 int(fields["rows"]),
                 int(fields["errorRows"]),
                 int(fields["committedMs"]),
+                int(fields.get("partialRows", 0)),
+                _parse_last_errors(fields.get("lastErrors")),
             )
         except (KeyError, TypeError, AttributeError, orjson.JSONDecodeError):
             raise ValueError("it is damaged") from None
@@ -131,6 +143,10 @@ def _parse_position(next_offset: Any, complete_ms: Any, retention_ms: Any, *dige
     """Parse the items of a list from `_stored_entry`."""
     last_batch = BatchDigest(*map(int, digest)) if digest else None
     return Position(int(next_offset), last_batch, _optional_int(complete_ms), _optional_int(retention_ms))
+
+
+def _parse_last_errors(fields: Any) -> LastErrors | None:
+    return None if fields is None else LastErrors(int(fields["committedMs"]), str(fields["cause"]))
 
 
 def _optional_int(number: Any) -> int | None:

@@ -21,6 +21,7 @@ import pyarrow.parquet as pq
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record
 
+from strandline_cli.export.row_errors import RowErrors
 from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.metrics import column_metrics
 
@@ -86,7 +87,7 @@ class DataFiles:
         self._uploaded: list[DataFile] = []
         self._column_chunks = 0
         self.rows = 0
-        self.error_rows = 0
+        self.errors = RowErrors()
 
     @property
     def is_full(self) -> bool:
@@ -101,7 +102,7 @@ class DataFiles:
             file.writer.write_batch(day_rows)
             self._column_chunks += _count_leaves(pa.struct(rows.schema))
         self.rows += len(rows)
-        self.error_rows += len(rows) - rows["error"].null_count
+        self.errors.add(rows)
 
     def _file_for(self, day: int | None, schema: pa.Schema) -> _OpenFile:
         """Return the day's open file, and make it the most recently written one. This may upload another file."""

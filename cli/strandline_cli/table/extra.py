@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import importlib.util
-import shlex
-import sys
 
 from strandline_cli.errors import CommandError
+from strandline_cli.extras import install_advice
 
 _MODULES = ("pyiceberg", "sqlalchemy", "pyarrow", "ptars")
 
@@ -15,7 +14,4 @@ def require_iceberg() -> None:
     """Raise CommandError, with the install command, if the extra `iceberg` is missing."""
     for name in _MODULES:
         if importlib.util.find_spec(name) is None:
-            raise CommandError(
-                f"writing an Iceberg table needs {name}; run this in your clone of Strandline: "
-                f'{shlex.quote(sys.executable)} -m pip install ".[iceberg]"'
-            )
+            raise CommandError(f"writing an Iceberg table needs {name}; {install_advice('iceberg')}")

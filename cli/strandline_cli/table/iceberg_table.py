@@ -24,7 +24,7 @@ from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.transforms import DayTransform
 
-from strandline_cli.table import lineage, schema
+from strandline_cli.table import lineage, schema, storage
 from strandline_cli.table.access import Access
 from strandline_cli.table.catalog import Failures, open_catalog
 from strandline_cli.table.checkpoint import KEY, Checkpoint
@@ -70,6 +70,7 @@ class IcebergTable:
             """The table as of the last load or commit."""
             self.checkpoint: Checkpoint | None = self._check_and_read_checkpoint(self.loaded)
             """The checkpoint of `loaded`."""
+            storage.switch_to(self.loaded)
             on_failure.pop_all()
 
     @property
@@ -111,6 +112,7 @@ class IcebergTable:
                     TableReason.CHECKPOINT_LOST, f"{self.name} was dropped; the writer creates it again"
                 ) from None
             self.loaded, self.checkpoint = loaded, self._check_and_read_checkpoint(loaded)
+            storage.switch_to(self.loaded)
 
     def delete_files(self, locations: Iterable[str]) -> None:
         """Delete files that no snapshot uses or can come to use. A failure only leaves orphans, so it is not raised."""
@@ -221,7 +223,11 @@ def _is_local(location: str) -> bool:
 
 def _as_prefix(location: str) -> str:
     """Return a location with a final slash, and with one spelling for the schemes that mean the same."""
-    return re.sub(r"^s3[an]:", "s3:", location).removeprefix("file://").rstrip("/") + "/"
+    location = re.sub(r"^s3[an]:", "s3:", location)
+    location = re.sub(r"^gcs:", "gs:", location)
+    # abfss://CONTAINER@ACCOUNT.dfs.core.windows.net becomes az://CONTAINER@ACCOUNT.
+    location = re.sub(r"^(?:abfs|wasb)s?://([^/.]+)[^/]*", r"az://\1", location)
+    return location.removeprefix("file://").rstrip("/") + "/"
 
 
 def _layout_difference(metadata: TableMetadata) -> str | None:

@@ -47,12 +47,17 @@ class Reporter:
             "lag": status.lag,
             "rows": status.rows,
             "errorRows": status.error_rows,
+            "partialRows": status.partial_rows,
+            "failedRows": status.failed_rows,
             "lastCommitTime": None if status.last_commit_ms is None else format_time(status.last_commit_ms),
             "openTransactions": [
                 {"partition": transaction.partition, "firstOffset": transaction.first_offset}
                 for transaction in oldest_first[:_MAX_TRANSACTIONS]
             ],
         }
+        if status.last_errors is not None:
+            fields["lastErrorTime"] = format_time(status.last_errors.committed_ms)
+            fields["lastErrorCause"] = status.last_errors.cause
         report = _report(self._generation, list(self._findings(status, oldest_first, now_ms)), now_ms)
         return report | {name: value for name, value in fields.items() if value is not None}
 

@@ -17,6 +17,7 @@ The *first end* is the end of the topic as the session first saw it. Reaching it
 
 from __future__ import annotations
 
+import collections
 import logging
 import threading
 from collections.abc import Callable
@@ -38,7 +39,16 @@ from strandline_cli.table.follower import DivergedError
 from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.source import Source
 from strandline_cli.table.values import ValueDecoder
-from strandline_cluster.model.table import TableIdentity, TableProblem, TableReason, TableSpec, TableStatus
+from strandline_cluster.model.table import (
+    LastErrors,
+    NoteReason,
+    TableIdentity,
+    TableNote,
+    TableProblem,
+    TableReason,
+    TableSpec,
+    TableStatus,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +64,10 @@ _MAX_COMMIT_PAUSE_S: Final = 15.0
 """The pause between the retries of a commit doubles up to this limit."""
 _CHUNK_BYTES: Final = 8 << 20
 """The backlog is converted to rows in chunks of about this size, which limits the memory."""
+RECENT_ERRORS_MS: Final = 7_200_000
+"""How long a commit with partial or failed rows is reported. This is twice the longest commit interval."""
+_MAX_CAUSE_CHARACTERS: Final = 400
+_MAX_COLUMN_WARNINGS: Final = 20
 
 
 class Job(NamedTuple):
@@ -97,6 +111,8 @@ class Session:
         """How far each partition is written to data files. A partition that is absent is still at its start position."""
         self._offsets_warning: str | None = None
         """Why the last commit of the consumer group's offsets failed, or None."""
+        self._column_warnings: collections.deque[str] = collections.deque(maxlen=_MAX_COLUMN_WARNINGS)
+        """The latest warnings about the columns that this session has committed."""
         self._interval_s = self._spec.commit_interval_ms / 1000
         # These are times on the monotonic clock.
         now = self._clock.monotonic()
@@ -114,7 +130,6 @@ class Session:
     def status(self) -> TableStatus:
         """Return the current status."""
         checkpoint = self._table.checkpoint
-        history_note = expiry.describe_history(self._table.name, self._table.metadata, self._clock.now_ms())
         return TableStatus(
             lag=self._follower.lag_of(self._committed_positions()),
             rows=checkpoint.rows if checkpoint else 0,
@@ -123,8 +138,21 @@ class Session:
             open_transactions=self._follower.open_transactions(),
             problem=self._follower.problem() or self._problem,
             warning=self._offsets_warning or self._table.cleanup_failure,
-            notes=(history_note,) if history_note else (),
+            notes=self._notes(),
+            partial_rows=checkpoint.partial_rows if checkpoint else 0,
+            last_errors=checkpoint.last_errors if checkpoint else None,
         )
+
+    def _notes(self) -> tuple[TableNote, ...]:
+        table = self._table
+        now_ms = self._clock.now_ms()
+        notes = [
+            expiry.describe_history(table.name, table.metadata, now_ms),
+            _describe_recent_errors(table.name, table.checkpoint, now_ms),
+        ]
+        if self._column_warnings:
+            notes.append(TableNote(NoteReason.COLUMN_WARNING, "; ".join(reversed(self._column_warnings))))
+        return tuple(note for note in notes if note is not None)
 
     def _committed_positions(self) -> dict[int, Position]:
         checkpoint = self._base.checkpoint
@@ -265,26 +293,39 @@ class Session:
         needs_first_checkpoint = base is None and self._follower.has_reached_first_end
         if not (has_advanced or needs_first_checkpoint or self._needs_repair()):
             return
-        assert self._follower.topic_id is not None, "the topic was fetched, or the table has a checkpoint"
         files = self._files.finish()
-        checkpoint = Checkpoint(
-            self._identity,
-            self._spec.topic,
-            self._follower.topic_id,
-            positions,
-            rows=self._files.rows + (base.rows if base else 0),
-            error_rows=self._files.error_rows + (base.error_rows if base else 0),
-            committed_ms=self._clock.now_ms(),
-        )
+        checkpoint = self._next_checkpoint(positions)
         self._commit_with_retries(Commit(self._table, self._base, self._converter.columns, files, checkpoint))
         logger.info(
             "committed %d rows to %s, %d with errors",
             self._files.rows,
             self._table.name,
-            self._files.error_rows,
+            self._files.errors.total,
         )
+        self._column_warnings.extend(self._converter.warnings)
         self._begin_files()
         self._commit_offsets()
+
+    def _next_checkpoint(self, positions: dict[int, Position]) -> Checkpoint:
+        """Return the checkpoint of the table with the written rows."""
+        assert self._follower.topic_id is not None, "the topic was fetched, or the table has a checkpoint"
+        base = self._base.checkpoint
+        errors = self._files.errors
+        now_ms = self._clock.now_ms()
+        last_errors = base.last_errors if base else None
+        if errors.commonest_cause is not None:
+            last_errors = LastErrors(now_ms, errors.commonest_cause[:_MAX_CAUSE_CHARACTERS])
+        return Checkpoint(
+            self._identity,
+            self._spec.topic,
+            self._follower.topic_id,
+            positions,
+            rows=self._files.rows + (base.rows if base else 0),
+            error_rows=errors.total + (base.error_rows if base else 0),
+            committed_ms=now_ms,
+            partial_rows=errors.partial + (base.partial_rows if base else 0),
+            last_errors=last_errors,
+        )
 
     def _needs_repair(self) -> bool:
         """Return whether the table needs a commit even if the topic is idle."""
@@ -326,3 +367,17 @@ class Session:
                 if failure is not None and is_table_unchanged:
                     raise failure
                 raise SupersededError
+
+
+def _describe_recent_errors(name: str, checkpoint: Checkpoint | None, now_ms: int) -> TableNote | None:
+    """Return a note if a recent commit to the table `name` had partial or failed rows."""
+    if checkpoint is None or checkpoint.last_errors is None:
+        return None
+    if now_ms - checkpoint.last_errors.committed_ms >= RECENT_ERRORS_MS:
+        return None
+    failed_rows = checkpoint.error_rows - checkpoint.partial_rows
+    return TableNote(
+        NoteReason.ROW_ERRORS,
+        f"{name} has {checkpoint.partial_rows:,} partial and {failed_rows:,} failed rows (see the columns error and "
+        f"raw); the commonest recent cause: {checkpoint.last_errors.cause}",
+    )

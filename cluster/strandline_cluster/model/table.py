@@ -43,12 +43,13 @@ MAX_ACCEPTED_LOSSES: Final = 1_000
 TABLE_PATTERN: Final = r"^[A-Za-z0-9_-]{1,128}(\.[A-Za-z0-9_-]{1,128}){1,7}$"
 """The name of an Iceberg table: one to seven levels of namespace and then the table's own name, separated by dots."""
 _TOPIC_PATTERN: Final = r"[A-Za-z0-9._-]{1,249}"
-# All fields of the spec. Only the operator reads `clusterRef`, `source` and `catalog`, so this module accepts them without
-# looking inside.
+# All fields of the spec. Only the operator reads `clusterRef`, `source`, `catalog` and `serviceAccount`, so this module
+# accepts them without looking inside.
 _FIELDS: Final = (
     "clusterRef",
     "source",
     "catalog",
+    "serviceAccount",
     "topic",
     "table",
     "keys",
@@ -380,6 +381,10 @@ class NoteReason(StrEnum):
     """A snapshot has expired before an older one, which makes expiry by some engines unsafe."""
     LONG_HISTORY = "LongHistory"
     """A tag, a branch or a retention policy keeps the writer from expiring many snapshots."""
+    ROW_ERRORS = "RowErrors"
+    """A recent commit had partial or failed rows."""
+    COLUMN_WARNING = "ColumnWarning"
+    """A new column has an unexpected name, or a type that some engines reject."""
 
 
 class TableNote(NamedTuple):
@@ -387,6 +392,14 @@ class TableNote(NamedTuple):
 
     reason: NoteReason
     message: str
+
+
+class LastErrors(NamedTuple):
+    """The most recent commit that had partial or failed rows."""
+
+    committed_ms: int
+    cause: str
+    """The commonest cause in that commit, without the values of records."""
 
 
 class OpenTransaction(NamedTuple):
@@ -417,3 +430,13 @@ class TableStatus:
     warning: str | None = None
     """A failure that does not stop the writer, such as a denied commit of the group's offsets."""
     notes: tuple[TableNote, ...] = ()
+    partial_rows: int | None = None
+    """How many of `error_rows` have every field that fits."""
+    last_errors: LastErrors | None = None
+
+    @property
+    def failed_rows(self) -> int | None:
+        """How many of `error_rows` have no value, because it could not be decoded."""
+        if self.error_rows is None or self.partial_rows is None:
+            return None
+        return self.error_rows - self.partial_rows

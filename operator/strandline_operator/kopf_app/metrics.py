@@ -64,6 +64,8 @@ class _StatusGauge(NamedTuple):
     """The metric's help text."""
     convert: Callable[[Any], float] = float
     """Turns the field's value into the metric's value."""
+    label_fields: Mapping[str, str] = {}
+    """Further labels, each with the field of the status that has its value."""
 
 
 _MIRROR_GAUGES: Final = (
@@ -77,7 +79,18 @@ _MIRROR_GAUGES: Final = (
 _TABLE_GAUGES: Final = (
     _StatusGauge("table_lag_offsets", "lag", "Offsets that a Table has not committed yet."),
     _StatusGauge("table_rows", "rows", "Rows that a Table has committed."),
-    _StatusGauge("table_error_rows", "errorRows", "Committed rows whose record could not be decoded."),
+    _StatusGauge("table_error_rows", "errorRows", "Committed rows that are partial or failed."),
+    _StatusGauge(
+        "table_partial_rows", "partialRows", "Committed rows that have only a part of their record."
+    ),
+    _StatusGauge("table_failed_rows", "failedRows", "Committed rows whose value could not be decoded."),
+    _StatusGauge(
+        "table_last_error_timestamp_seconds",
+        "lastErrorTime",
+        "Time of a Table's last commit with partial or failed rows, if any, with their commonest cause.",
+        lambda text: parse_time_ms(text) / 1000,
+        {"cause": "lastErrorCause"},
+    ),
     _StatusGauge(
         "table_last_commit_timestamp_seconds",
         "lastCommitTime",
@@ -200,12 +213,13 @@ def _status_family(gauge: _StatusGauge, objects_by_cluster: ObservedByCluster) -
     family = GaugeMetricFamily(
         f"strandline_operator_{gauge.name}",
         f"{gauge.text} Absent while unknown.",
-        labels=(*_CLUSTER_LABELS, "name"),
+        labels=(*_CLUSTER_LABELS, "name", *gauge.label_fields),
     )
     for cluster, objects in objects_by_cluster:
         for _, meta, status in objects:
             if gauge.field in status:
-                family.add_metric((*cluster, meta.name), gauge.convert(status[gauge.field]))
+                labels = [status.get(field, "") for field in gauge.label_fields.values()]
+                family.add_metric((*cluster, meta.name, *labels), gauge.convert(status[gauge.field]))
     return family
 
 

@@ -10,7 +10,8 @@ rejects a commit that builds on an outdated snapshot. Deleting a Table leaves it
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from strandline_cluster.bucket_spec import url_of
 from strandline_cluster.model import CLUSTER_STATE, TABLE, Cluster, ClusterState, Resource, cluster_state_name
@@ -22,10 +23,21 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kopf_app.workers import WorkerController, no_open_listener
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import LABEL_READS_FROM
-from strandline_operator.kubernetes.worker_pod import WorkerPod, open_address, secret_names
+from strandline_operator.kubernetes.worker_pod import (
+    ANNOTATION_AZURE_CLIENT,
+    WorkerPod,
+    open_address,
+    secret_names,
+)
 
 # The fields of a Table's spec that can name a Secret for the writer.
 _SECRET_FIELDS: Final = ("source", "catalog", "values.schemaRegistry")
+# The annotations of a ServiceAccount that name its identity on AWS, Azure and Google Cloud.
+_IDENTITY_ANNOTATIONS: Final = (
+    "eks.amazonaws.com/role-arn",
+    ANNOTATION_AZURE_CLIENT,
+    "iam.gke.io/gcp-service-account",
+)
 # The writer's image has the tag of the brokers' image with this suffix, which `make image-iceberg` and the release add.
 _TAG_SUFFIX: Final = "-iceberg"
 
@@ -70,6 +82,7 @@ class Tables(WorkerController):
             arguments=arguments,
             secrets=secret_names(resource.spec, _SECRET_FIELDS),
             cluster_labels={LABEL_READS_FROM: cluster.name},
+            account_annotations=_account_annotations(resource.spec),
         )
 
     async def stop_reason(self, cluster: Cluster, store: ClusterStore) -> Problem | None:
@@ -129,4 +142,16 @@ def _spec_mistake(table: Resource, cluster: Cluster) -> str | None:
                 f"spec.{field} names the Secret of the Cluster's bucket, whose keys open all topics; give the "
                 "writer a Secret of its own"
             )
+    broker_annotations = _account_annotations(cluster.spec)
+    for name, value in _account_annotations(table.spec).items():
+        if name in _IDENTITY_ANNOTATIONS and value == broker_annotations.get(name):
+            return (
+                f"spec.serviceAccount has the brokers' {name}, whose permissions open all topics; give the writer an "
+                "identity of its own"
+            )
     return None
+
+
+def _account_annotations(spec: Mapping[str, Any]) -> Mapping[str, str]:
+    """Return `serviceAccount.annotations` of a Table's or a Cluster's spec."""
+    return (spec.get("serviceAccount") or {}).get("annotations") or {}

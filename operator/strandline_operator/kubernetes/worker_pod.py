@@ -14,8 +14,8 @@ NetworkPolicy and Deployment, without any I/O. The caller describes what differs
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from strandline_cluster.model import API_VERSION, GROUP, KINDS, Cluster, Object, ObjectMeta
@@ -29,14 +29,16 @@ from strandline_operator.kubernetes.blueprint import (
     TMP_VOLUME,
     Blueprint,
     OperatorSettings,
+    checksum,
 )
 
 # Each Secret is mounted in the subdirectory that `volume_name` returns.
 SECRETS_DIRECTORY: Final = "/etc/strandline"
+ANNOTATION_AZURE_CLIENT: Final = "azure.workload.identity/client-id"
 _RBAC: Final = "rbac.authorization.k8s.io"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class WorkerPod:
     """The parts of a worker's pod that depend on its kind."""
 
@@ -48,6 +50,8 @@ class WorkerPod:
     """The names of the Secrets to mount, by the field of the spec that names them."""
     cluster_labels: Mapping[str, str]
     """The labels by which the Cluster's NetworkPolicy admits the pod."""
+    account_annotations: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The annotations that bind the worker's ServiceAccount to a cloud identity."""
 
 
 def owner_label(worker: WorkerKind) -> str:
@@ -136,8 +140,9 @@ def worker_children(
         {**own_resource, "resources": [plural], "verbs": ["get"]},
         {**own_resource, "resources": [f"{plural}/status"], "verbs": ["patch"]},
     ]
+    account_metadata = metadata | {"annotations": {**pod.account_annotations, **KEEP_ANNOTATIONS}}
     children = [
-        child("v1", "ServiceAccount", automountServiceAccountToken=False),
+        child("v1", "ServiceAccount", metadata=account_metadata, automountServiceAccountToken=False),
         child(f"{_RBAC}/v1", "Role", rules=rules),
         child(
             f"{_RBAC}/v1",
@@ -159,11 +164,21 @@ def worker_children(
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
         "selector": {"matchLabels": selector},
         "template": {
-            "metadata": {"labels": labels, "annotations": {objects.ANNOTATION_EVICTABLE_VOLUMES: TMP_VOLUME}},
+            "metadata": _pod_metadata(pod, labels),
             "spec": _pod_spec(pod, owner, settings),
         },
     }
     return [*children, child("apps/v1", "Deployment", spec=deployment)]
+
+
+def _pod_metadata(pod: WorkerPod, labels: Mapping[str, str]) -> dict[str, Any]:
+    annotations = {objects.ANNOTATION_EVICTABLE_VOLUMES: TMP_VOLUME}
+    if pod.account_annotations:
+        # Cloud providers read the ServiceAccount only at pod admission, so a change must replace the pod.
+        annotations[objects.ANNOTATION_IDENTITY] = checksum(pod.account_annotations)
+    if ANNOTATION_AZURE_CLIENT in pod.account_annotations:
+        labels = {**labels, objects.LABEL_AZURE_IDENTITY: "true"}
+    return {"labels": labels, "annotations": annotations}
 
 
 def _pod_spec(pod: WorkerPod, owner: ObjectMeta, settings: OperatorSettings) -> dict[str, Any]:

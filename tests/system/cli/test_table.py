@@ -234,6 +234,21 @@ def test_a_running_writer_follows_new_partitions_and_a_rollback(lake, topic):
     assert {report.problem for report in reports} == {None}
 
 
+def test_partial_and_failed_rows_are_reported_with_their_cause_across_restarts(lake, topic, monkeypatch):
+    topic.write(b'{"id": 1, "card": "4111"}', b'{"id": 2, "card": "4111"}', b"4111 4111")
+    spec = spec_of(topic.name, values=JSON)
+    first = lake.write_once(spec)
+    topic.write(b'{"id": 3, "card": "4111"}')
+    status = lake.write_once(spec_of(topic.name, values=JSON | {"ignoreUnknownFields": True}))
+    assert (status.rows, status.partial_rows, status.failed_rows) == (4, 2, 1)
+    (note,) = status.notes
+    assert "2 partial and 1 failed" in note.message
+    assert ("card" in note.message, "4111" in note.message) == (True, False)
+    monkeypatch.setattr(session, "RECENT_ERRORS_MS", 0)
+    status = lake.write_once(spec)
+    assert (status.notes, status.last_errors) == ((), first.last_errors)
+
+
 def test_a_recreated_topic_and_a_staging_copy_stall(lake, topic):
     spec = spec_of(topic.name)
     topic.write(b"a")

@@ -283,6 +283,15 @@ def test_a_warehouse_under_the_clusters_prefix_gets_no_file(lake, open_table):
     open_table()
 
 
+def test_the_clusters_prefix_on_azure_is_recognized(lake, open_table, monkeypatch):
+    monkeypatch.setattr(
+        "strandline_cli.table.iceberg_table.open_catalog", lambda *_: pytest.fail("it was opened")
+    )
+    lake.properties["warehouse"] = "abfss://records@shop.dfs.invalid/demo/tables"
+    lake.access = dataclasses.replace(lake.access, reserved_location="az://records@shop/demo")
+    assert stall_of(open_table) is TableReason.WAREHOUSE_NOT_ALLOWED
+
+
 def test_metadata_stays_small_and_only_unused_files_are_deleted(lake, open_table, monkeypatch):
     monkeypatch.setattr(expiry, "MAX_SNAPSHOTS", 12)
     monkeypatch.setattr(snapshots, "_MERGE_COUNT", 3)

@@ -45,9 +45,19 @@ SPEC = {
     "catalog": {"secretName": "old"},
 }
 DEPLOYMENT = "/apis/apps/v1/namespaces/shop/deployments/move-table"
-PROGRESS = {"lag": 7, "rows": 100, "errorRows": 2, "lastCommitTime": "1970-01-01T00:01:00Z"}
+PROGRESS = {
+    "lag": 7,
+    "rows": 100,
+    "errorRows": 2,
+    "lastCommitTime": "1970-01-01T00:01:00Z",
+    "partialRows": 2,
+    "failedRows": 0,
+    "lastErrorTime": "1970-01-01T00:00:30Z",
+    "lastErrorCause": "a new field",
+}
 METRICS = ("lag_offsets", "rows", "error_rows", "last_commit_timestamp_seconds")
 TIERING = {"bucket": "records", "prefix": "demo", "credentialsSecret": {"name": "bucket-keys"}}
+ROLE = "eks.amazonaws.com/role-arn"
 staged = staging(Tables, SPEC, {"phase": "Writing", **PROGRESS})
 
 
@@ -66,6 +76,8 @@ async def test_the_status_and_the_metrics_repeat_only_a_current_report(stage):
     assert PROGRESS.items() <= stage.status.items()
     assert stage.conditions["Ready"]["message"] == "100 rows committed, 2 with errors"
     assert [stage.metric(f"table_{name}") for name in METRICS] == [7, 100, 2, 60]
+    assert (stage.metric("table_partial_rows"), stage.metric("table_failed_rows")) == (2, 0)
+    assert stage.metric("table_last_error_timestamp_seconds", cause="a new field") == 30
     stage.now_s += 61
     assert await stage.ready() == ("Unknown", "WriterNotReporting")
     assert "deployment/move-table" in stage.conditions["Ready"]["message"]
@@ -122,13 +134,28 @@ async def test_no_writer_runs_during_a_restore_or_for_a_temporary_cluster(stage)
 
 
 @staged
+async def test_the_pod_follows_its_cloud_identity(stage):
+    await stage.start()
+    templates = []
+    for wanted in ({ROLE: "a"}, {ROLE: "b"}, {"azure.workload.identity/client-id": "c"}):
+        await stage.patch(TABLE, "move", "/spec/serviceAccount", {"annotations": wanted})
+        await stage.ready()
+        applied = stage.api.objects[f"{CORE}/serviceaccounts/move-table"]["metadata"]["annotations"]
+        assert wanted.items() <= applied.items()
+        templates.append(str(stage.api.objects[DEPLOYMENT]["spec"]["template"]))
+    assert len(set(templates)) == 3, "each change replaces the pod"
+    assert ["azure.workload.identity/use" in template for template in templates] == [False, False, True]
+
+
+@staged
 async def test_an_unusable_spec_gets_no_pod(stage):
-    await stage.add_cluster(tiering=TIERING)
+    await stage.add_cluster(tiering=TIERING, serviceAccount={"annotations": {ROLE: "brokers"}})
     await stage.add_secret()
     for change, message in (
         ({"catalog": None}, "spec.catalog is missing"),
         ({"source": {"secretName": "bucket-keys"}}, "spec.source names the Secret of the Cluster's bucket"),
         ({"values": {"format": "json", "columns": [{"name": "a", "type": "text"}]}}, "columns[0].type"),
+        ({"serviceAccount": {"annotations": {ROLE: "brokers"}}}, "an identity of its own"),
         ({"commitInterval": "2h"}, "from 1s to 1h"),
     ):
         await stage.patch(TABLE, "move", "/spec", SPEC | change)
