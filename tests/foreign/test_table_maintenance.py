@@ -40,8 +40,14 @@ def java(request, lake):
     """Yield a function that runs a command on a table with three rows."""
     write(lake, 3)
     with skipped_without_java(), outside_engine(request.param) as engine:
-        engine.open(lake.properties)
-        yield lambda command: engine.run(command, NAME)
+
+        def run(command):
+            engine.open(lake.properties)
+            lines = engine.run(command, NAME)
+            engine.run("close")  # An open catalog of Iceberg 1.9 locks the SQLite file.
+            return lines
+
+        yield run
 
 
 def write(lake, commits):
@@ -55,7 +61,8 @@ def offsets(java):
 
 def live_files(lake):
     with lake.table() as table:
-        return {task.file.file_path for task in table.scan().plan_files()}
+        # Java writes `file:/PATH` for `file:///PATH`.
+        return {re.sub("^file:/+", "file:///", task.file.file_path) for task in table.scan().plan_files()}
 
 
 def leave_gap_after_rewrite(lake, java):
@@ -88,6 +95,7 @@ def test_one_commit_makes_a_table_with_a_gap_safe(lake, java):
 @pytest.mark.parametrize("java", [ICEBERG_1_9], indirect=True)
 def test_the_control_without_that_commit_loses_a_file(lake, java):
     leave_gap_after_rewrite(lake, java)
+    assert live_files(lake) <= lake.files("*.parquet")
     java("expire")
     assert len(live_files(lake) - lake.files("*.parquet")) == 1
 

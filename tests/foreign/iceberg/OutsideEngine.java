@@ -59,6 +59,10 @@ public class OutsideEngine {
             catalog = CatalogUtil.buildIcebergCatalog("default", properties, new Configuration());
             return;
         }
+        if (words[0].equals("close")) {
+            ((AutoCloseable) catalog).close();
+            return;
+        }
         if (words[0].equals("consume")) {
             consume(words[1], words[2]);
             return;
