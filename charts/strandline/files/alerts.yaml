@@ -136,12 +136,15 @@ groups:
       # Resolves two hours after the last commit with such rows.
       - alert: StrandlineTableRowErrors
         expr: >-
-          time() - max by (cluster_namespace, name, cause) (strandline_operator_table_last_error_timestamp_seconds) < 7200
+          time() - max by (cluster_namespace, name) (strandline_operator_table_last_error_timestamp_seconds) < 7200
         labels:
           severity: warning
         annotations:
           summary: "Table {{ $labels.cluster_namespace }}/{{ $labels.name }} gets partial or failed rows"
-          description: "Queries miss values that only the column raw has. The commonest cause: {{ $labels.cause }}"
+          description: >-
+            Queries miss values that only the column raw has. The commonest cause:
+            {{ with printf "strandline_operator_table_last_error_timestamp_seconds{cluster_namespace=%q,name=%q}"
+            $labels.cluster_namespace $labels.name | query }}{{ . | first | label "cause" }}{{ end }}
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/iceberg.md#partial-and-failed-rows
       - alert: StrandlineTableSnapshotGap
         expr: >-

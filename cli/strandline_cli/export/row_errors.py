@@ -44,6 +44,8 @@ _CAUSE_BY_PHRASE: Final = {
     "ms is out of range": "the record's timestamp is out of range",
 }
 """The causes of errors that begin with a number from the record."""
+_UNUSUAL_NAME: Final = re.compile(r"the field (?!'[@$]?[^\W\d][\w.-]{0,30}' is unknown;).* is unknown;")
+"""A name that does not look like an identifier may be data, as in an object whose keys are email addresses."""
 _OTHER_CAUSE: Final = "it does not have the expected format"
 
 
@@ -117,7 +119,7 @@ def cause_of(error: str) -> str:
     assert prefix is not None, "the pattern also matches an empty text"
     beginning = _SAFE_BEGINNING.match(error, prefix.end())
     if beginning is not None:
-        return error[: beginning.end()]
+        return _UNUSUAL_NAME.sub("a field is unknown;", error[: beginning.end()])
     for phrase, cause in _CAUSE_BY_PHRASE.items():
         if phrase in error:
             return prefix[0] + cause

@@ -70,7 +70,7 @@ def describe_history(name: str, metadata: TableMetadata, now_ms: int) -> TableNo
         return TableNote(
             NoteReason.SNAPSHOT_GAP,
             f"the history of {name} has a gap after snapshot {before_gap[-1].snapshot_id}, so an engine with Iceberg "
-            f"before 1.10 may delete live rows when it expires snapshots; use a newer engine, or first {remedy}",
+            f"before 1.10 may delete live rows when it expires snapshots; pause its expiry first, then {remedy}",
         )
     excess = _oldest_first(metadata)[: -_LONG_HISTORY_FACTOR * MAX_SNAPSHOTS]
     protection = _first_protection(metadata, excess, now_ms)
@@ -79,7 +79,7 @@ def describe_history(name: str, metadata: TableMetadata, now_ms: int) -> TableNo
     return TableNote(
         NoteReason.LONG_HISTORY,
         f"{name} has over {_LONG_HISTORY_FACTOR * MAX_SNAPSHOTS} snapshots, which slows commits and queries, because "
-        f"{protection} keeps the writer from expiring them; remove it, or expire snapshots with an engine",
+        f"{protection} keeps the writer from expiring them; remove or shorten that protection",
     )
 
 

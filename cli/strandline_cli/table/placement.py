@@ -26,6 +26,7 @@ from strandline_cli.schemas.columnar import casts, shapes
 from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
 from strandline_cli.table import schema, unions
 from strandline_cli.table.column_notes import Column, Content, Notes, extended
+from strandline_cli.table.column_warnings import name_warning, time_warning
 from strandline_cli.table.schema import IncompatibleError
 from strandline_cluster.model.table import OnIncompatible, Values
 
@@ -94,10 +95,7 @@ class Placement:
             if content is Content.TIME or (is_new and self._spec.spark_types):
                 array, content = casts.time_as_text(array), Content.TIME
             elif is_new:
-                self.warnings.append(
-                    f"{path} is a time of day, so Spark cannot read this table; for Spark, set "
-                    "spec.values.sparkTypes to true and name a new table in spec.table"
-                )
+                self.warnings.append(time_warning(path))
         elif shape == shapes.JSON_TEXT and self._spec.columns is None:
             content = content or Content.JSON
         elif shape == shapes.STRING and self._has_json_schema:
@@ -167,9 +165,7 @@ class Placement:
         values, notes = self._place(array, record.fields[field], column, path)
         if name != field and notes.name is None:
             notes = notes._replace(name=field)
-            self.warnings.append(
-                f"the field {field!r} is in {path}, because engines would confuse its name with another"
-            )
+            self.warnings.append(name_warning(field, path))
         if field in record.origin.numbers or record.origin.aliases.get(field):
             notes = notes._replace(identities=extended(notes.identities, record.origin.identities(field)))
         own = _Placed(values, notes)

@@ -31,6 +31,7 @@ from strandline_cli.export.rows import convert_slices
 from strandline_cli.table import data_files, expiry
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position, offsets_of
+from strandline_cli.table.column_warnings import find_column_warnings
 from strandline_cli.table.commit import Base, Commit, Outcome
 from strandline_cli.table.converter import Converter, IncompatibleRowError
 from strandline_cli.table.data_files import DataFiles
@@ -126,6 +127,7 @@ class Session:
         self._base = Base(self._table.checkpoint, self._table.metadata)
         self._converter = Converter(self._spec, self._decoder, self._table.metadata)
         self._files = DataFiles(self._table)
+        self._schema_warnings = find_column_warnings(self._converter.columns)[:_MAX_COLUMN_WARNINGS]
 
     def status(self) -> TableStatus:
         """Return the current status."""
@@ -150,8 +152,9 @@ class Session:
             expiry.describe_history(table.name, table.metadata, now_ms),
             _describe_recent_errors(table.name, table.checkpoint, now_ms),
         ]
-        if self._column_warnings:
-            notes.append(TableNote(NoteReason.COLUMN_WARNING, "; ".join(reversed(self._column_warnings))))
+        warnings = dict.fromkeys([*reversed(self._column_warnings), *self._schema_warnings])
+        if warnings:
+            notes.append(TableNote(NoteReason.COLUMN_WARNING, "; ".join(warnings)))
         return tuple(note for note in notes if note is not None)
 
     def _committed_positions(self) -> dict[int, Position]:

@@ -384,7 +384,7 @@ class NoteReason(StrEnum):
     ROW_ERRORS = "RowErrors"
     """A recent commit had partial or failed rows."""
     COLUMN_WARNING = "ColumnWarning"
-    """A new column has an unexpected name, or a type that some engines reject."""
+    """A column has an unexpected name, or a type that some engines reject."""
 
 
 class TableNote(NamedTuple):

@@ -12,6 +12,7 @@ from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartiti
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException, UnauthorizedError
+from pyiceberg.types import TimeType
 from tests.harness import commands
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.schema_registry import FakeRegistry
@@ -247,6 +248,15 @@ def test_partial_and_failed_rows_are_reported_with_their_cause_across_restarts(l
     monkeypatch.setattr(session, "RECENT_ERRORS_MS", 0)
     status = lake.write_once(spec)
     assert (status.notes, status.last_errors) == ((), first.last_errors)
+
+
+def test_a_new_writer_warns_of_columns_and_hides_names_that_are_data(lake, topic):
+    spec = spec_of(topic.name, values=JSON)
+    topic.write(b'{"id": 1, "ada@example.com": 1}')
+    assert lake.write_once(spec).last_errors.cause.startswith("a field is unknown;")
+    with lake.table() as table:
+        table.update_schema().add_column(("value", "opens"), TimeType()).commit()
+    assert "value.opens is a time of day" in dict(lake.write_once(spec).notes)["ColumnWarning"]
 
 
 def test_a_recreated_topic_and_a_staging_copy_stall(lake, topic):

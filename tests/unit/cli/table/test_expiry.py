@@ -102,5 +102,6 @@ def test_a_gap_is_reported_until_the_retention_policy_lets_the_writer_repair_it(
     lake.expire(2)
     append(table)
     assert (numbers(table), note_of(table).reason) == ([1, 3, 4, 5], NoteReason.SNAPSHOT_GAP)
+    assert "pause its expiry first" in note_of(table).message
     assert not expiry.can_repair_gap(table.metadata, NOW_MS)
     assert expiry.can_repair_gap(table.metadata, table.metadata.snapshots[0].timestamp_ms + 60_000)
