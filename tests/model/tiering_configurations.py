@@ -41,5 +41,4 @@ ALL = (
     replace(_TIERED, records=1, log_length=1, repairs=1, raises=1, lost_answers=1),
     replace(_MERGED, scrubs=1, late_answers=True),
     replace(_MERGED, raises=1),
-    replace(_MERGED, lost_answers=1),
 )

@@ -127,7 +127,8 @@ async def check_merge(world: World, seed: int) -> None:
     await store_objects(quiet, [0, *boundaries, quiet.log.end_offset], rng, timeless_share=0.3)
     before = await _observe(quiet, cuts, seed)
     await quiet.merge()
-    assert len(quiet.ranges) < 10
+    assert world.merges.stored_objects > 0
+    assert not quiet.archiver._merger._barriers, "all inputs can be joined"
     assert await _observe(quiet, cuts, seed) == before
     assert await read_committed_remote(quiet.cold_log(), 0) == read_committed(
         quiet.log, 0, quiet.log.end_offset

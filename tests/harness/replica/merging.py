@@ -10,6 +10,7 @@ from tests.harness.replica.support import lead_alone
 from tests.harness.replica.tiered_support import KEYS, MEMORY_BYTES, NOW_MS, led
 from tests.harness.replica.transactional import read_committed_remote, write
 
+from strandline_broker.log.config import LONG_MAX
 from strandline_broker.tiering.bucket_log import BucketReader
 
 
@@ -20,7 +21,7 @@ class Quiet:
         self.world = world
         self.partition = led(0, segment_bytes=1 << 30)
         self.log = self.partition.log
-        self.configure(**config)
+        self.configure(message_timestamp_after_max_ms=LONG_MAX, **config)
         self.archiver, self.tier = world.archive(self.partition)
 
     def configure(self, **config):
