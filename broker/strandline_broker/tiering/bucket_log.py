@@ -151,11 +151,11 @@ class BucketReader:
         epoch_starts = [(start.epoch, start.start_offset) for start in epochs]
         if last is None:
             return TailState(epoch_starts, [])
-        tail = await self.tail_state(last.key(keys), last.end_offset, may_be_within=True)
+        tail = await self.tail_state(last.key(keys), last.end_offset)
         return TailState(epoch_starts, tail.producers)
 
-    async def tail_state(self, segment_key: str, offset: int, *, may_be_within: bool = False) -> TailState:
-        """See `TierBootstrap.tail_state`. `may_be_within` accepts an incomplete state for an offset before the end."""
+    async def tail_state(self, segment_key: str, offset: int) -> TailState:
+        """See `TierBootstrap.tail_state`. The offset lies within the object if a takeover has cut its entry."""
         try:
             size = (await self._store.head(segment_key)).size
             footer_data = await self._store.get(segment_key, max(size - FOOTER_BYTES, 0), size)
@@ -163,8 +163,11 @@ class BucketReader:
             tail_data = await self._store.get(segment_key, footer.log_bytes, size)
             tail = parse_tail(tail_data, size)
             companions = tail.companions
-            if may_be_within and offset < footer.info.end_offset:
-                companions = companions._replace(producers=_snapshot_within(segment_key, tail, offset))
+            if footer.info.base_offset < offset < footer.info.end_offset:
+                companions = companions._replace(
+                    epochs=tuple(epoch for epoch in companions.epochs if epoch.start_offset < offset),
+                    producers=_snapshot_within(segment_key, tail, offset),
+                )
             elif footer.info.end_offset != offset:
                 raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
             producers = decode_snapshot(companions.producers) if companions.producers else []

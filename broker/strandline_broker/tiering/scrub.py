@@ -87,6 +87,8 @@ class BucketScrub:
         self._next_listing_at = 0.0
         # When the most recent uploads ended, oldest first.
         self._uploaded_at: dict[Name, float] = {}
+        # The object that has most recently passed a last check.
+        self._last_passed: Name | None = None
         # The ranges to read in full, each with the offset at which its check resumes. Replicas keep holding the ranges
         # of the previous leader until they are checked.
         self._suspects = {(start, end): start for start, end in archiver.tier.guard.holds}
@@ -286,7 +288,11 @@ class BucketScrub:
             is_unprotected = problem is not None and part.name not in self._repair.damage
             if archiver.has_ended or is_unprotected:
                 break
-            archiver.tier.note_checked(part.end_offset)
+            # A merged object also holds segments that are deleted much later. Each of them needs a check of its own.
+            log = archiver.partition.log
+            holds_later_segments = log.segment_of(part.end_offset) > log.segment_of(end)
+            archiver.tier.note_checked(end if holds_later_segments else part.end_offset)
+            self._last_passed = part.name if problem is None else None
         else:
             archiver.tier.note_checked(min(end, manifest.upload_from))
         if archiver.tier.wanted_check == end:
@@ -360,8 +366,8 @@ class BucketScrub:
         """Return None if an object is intact, `_MISSING` if it does not exist, and otherwise a description of its damage.
 
         With `in_full`, the whole object is always read. Without it, an object that was just uploaded is not read at all.
-        Only the footer is read if this leader uploaded the object and the store confirmed its checksum. Raises
-        ObjectStoreError.
+        Only the footer is read if this leader uploaded the object and the store confirmed its checksum, or if the
+        object has passed the previous last check. Raises ObjectStoreError.
         """
         archiver = self._archiver
         uploaded_at = self._uploaded_at.get(entry.name)
@@ -371,10 +377,11 @@ class BucketScrub:
         # This leader verified the batches of its own uploads. Another leader may have run an earlier version that did
         # not, so the batches of its objects are verified as well as the object's checksums.
         is_own = entry.name.leader_epoch == archiver.leader_epoch and archiver.state.may_write
+        is_verified = (is_own and archiver.uploader.store_checks) or entry.name == self._last_passed
         problem = ""
         for _ in range(_READS):
             try:
-                if is_own and archiver.uploader.store_checks and not in_full:
+                if is_verified and not in_full:
                     await check_segment(self._store, self._keys, entry)
                 else:
                     async with archiver.uploader.read_slots:

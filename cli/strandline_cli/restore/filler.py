@@ -199,7 +199,7 @@ async def _markers_in(
             try:
                 for position, header in iter_batches(data):
                     batch_end = position + header.size
-                    if header.is_control and header.base_offset >= entry.start_offset:
+                    if header.is_control and entry.start_offset <= header.base_offset < entry.end_offset:
                         for record in iter_records(data[position:batch_end]):
                             marker = read_end_txn_marker(record)
                             is_commit = marker is not None and marker[0]

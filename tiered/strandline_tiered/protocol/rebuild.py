@@ -35,6 +35,9 @@ from strandline_tiered.formats.manifest_format import make_page
 from strandline_tiered.formats.segment_object import FOOTER_BYTES, parse_footer
 from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, put_verified
+from strandline_tiered.stores.workers import run_workers
+
+_FOOTERS_AT_ONCE = 32
 
 
 async def find_entries(
@@ -58,13 +61,17 @@ async def find_entries(
     candidates: list[Entry] = []
     cursor = records.start
     while cursor < records.stop:
+        reached: dict[SegmentName, int] = {}
         while unexamined and unexamined[0].base_offset <= cursor:
             name = unexamined.popleft()
-            entry = await _entry_from_footer(store, keys, name, sizes[name])
-            # If the leader's history assigns the object's last offset to a later epoch than the uploader's, an unclean
-            # election has replaced the object's records.
-            if entry is not None and epoch_at(epochs, entry.end_offset - 1) <= name.leader_epoch:
-                candidates.append(entry)
+            reached[name] = sizes[name]
+        # If the leader's history assigns an object's last offset to a later epoch than the uploader's, an unclean
+        # election has replaced the object's records.
+        candidates += [
+            entry
+            for entry in await _entries_from_footers(store, keys, reached)
+            if epoch_at(epochs, entry.end_offset - 1) <= entry.name.leader_epoch
+        ]
         candidates = [entry for entry in candidates if cursor < entry.end_offset <= records.stop]
         if not candidates:
             break
@@ -98,6 +105,23 @@ async def _choose_entry(
             await check_deeply(store, keys, entry, None)
             return entry
     return replace(ranked[0], end_offset=min(ranked[0].end_offset, next_base))
+
+
+async def _entries_from_footers(
+    store: ObjectStore, keys: PartitionKeys, sizes: dict[SegmentName, int]
+) -> list[Entry]:
+    """Return the entries of the usable objects among `sizes`, in the order of their names."""
+    unread = iter(sizes.items())
+    entries: list[Entry] = []
+
+    async def read() -> None:
+        for name, size in unread:
+            entry = await _entry_from_footer(store, keys, name, size)
+            if entry is not None:
+                entries.append(entry)
+
+    await run_workers(min(len(sizes), _FOOTERS_AT_ONCE), read)
+    return sorted(entries, key=lambda entry: entry.name)
 
 
 async def _entry_from_footer(

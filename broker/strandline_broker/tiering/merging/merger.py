@@ -16,6 +16,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.log.fragmentation import windows_of
+from strandline_broker.problems import Kind
 from strandline_broker.replica.remote import RemoteError
 from strandline_broker.tiering.merging.joining import MergedObject
 from strandline_broker.tiering.merging.runs import RunRules, due_runs
@@ -44,6 +45,9 @@ logger = logging.getLogger(__name__)
 
 MAX_AWAITING_DELETION: Final = 1000
 """No merge starts while this many objects await their deletion, because the protocol's queue is limited."""
+_REPORTED_FAILURES: Final = 5
+"""The status reports a merge that has failed this many times."""
+_PROBLEM_KEY: Final = "merges"
 _SCRUB_POLL_S: Final = 0.1
 _FIRST_RETRY_S: Final = 5.0
 _LONGEST_RETRY_S: Final = 600.0
@@ -68,6 +72,10 @@ class BucketMerger:
         # The pages that have no due run, and `RunRules.barriers`. Both are limited to the manifest's own parts.
         self._finished_pages: set[Name] = set()
         self._barriers: set[int] = set()
+        # How often each due run or page has failed, by its start offset.
+        self._failures: dict[int, int] = {}
+        self._partition_id = (archiver.keys.topic_id, archiver.keys.partition)
+        self._keep_failures_of([])  # this broker may have reported failures in the previous epoch
 
     # -- decisions -----------------------------------------------------------------------------------------------------
 
@@ -77,11 +85,15 @@ class BucketMerger:
         confirmed = archiver.state.confirmed
         if confirmed is None or self._finished is not None:
             return
+        if self._failures and not archiver.may_merge:
+            self._keep_failures_of([])
         situation = (confirmed.name, archiver.partition.log.config, archiver.tier.guard.holds)
         if situation == self._idle_for or not self._may_start():
             return
         self._forget_replaced_parts()
-        if self._due_parts():
+        candidates = self._candidates()
+        self._keep_failures_of(candidates)
+        if candidates:
             self._finished = asyncio.Event()
             archiver.spawn(self._merge_in_slot(self._finished))
         else:
@@ -99,6 +111,21 @@ class BucketMerger:
         assert draft is not None
         self._finished_pages.intersection_update(part.name for part in draft.parts)
         self._barriers.intersection_update(part.start_offset for part in draft.parts)
+
+    def _keep_failures_of(self, candidates: list[tuple[Part, ...]]) -> None:
+        """Forget the failures of all other merges, and withdraw their report."""
+        starts = {parts[0].start_offset for parts in candidates}
+        self._failures = {start: count for start, count in self._failures.items() if start in starts}
+        if max(self._failures.values(), default=0) < _REPORTED_FAILURES:
+            self._archiver.problems.clear(Kind.BUCKET_OPERATION_FAILING, self._partition_id, key=_PROBLEM_KEY)
+
+    def _record_failure(self, start_offset: int, error: Exception) -> None:
+        self._failures[start_offset] = self._failures.get(start_offset, 0) + 1
+        if self._failures[start_offset] == _REPORTED_FAILURES:
+            cause = f"small objects cannot be merged: {error}"
+            self._archiver.problems.report(
+                Kind.BUCKET_OPERATION_FAILING, cause, self._partition_id, key=_PROBLEM_KEY
+            )
 
     def _windows(self) -> Windows:
         return windows_of(
@@ -120,16 +147,25 @@ class BucketMerger:
         )
 
     def _due_parts(self) -> tuple[Part, ...]:
-        """Return the newest due run or unfinished page, or an empty tuple.
+        """Return the newest candidate among those with the fewest failures, or an empty tuple.
 
         The oldest run comes last, because retention may keep removing its entries, which voids each merge of it.
         """
+
+        def priority(parts: tuple[Part, ...]) -> tuple[int, int]:
+            start = parts[0].start_offset
+            return -self._failures.get(start, 0), start
+
+        return max(self._candidates(), key=priority, default=())
+
+    def _candidates(self) -> list[tuple[Part, ...]]:
+        """Return the due runs and the unfinished pages."""
         draft, rules = self._archiver.state.draft, self._rules()
         assert draft is not None
         candidates: list[tuple[Part, ...]] = [*due_runs(draft.parts, rules)]
         pages = [part for part in draft.parts if isinstance(part, PageRef) and rules.is_worth_reading(part)]
         candidates += [(page,) for page in pages if page.name not in self._finished_pages]
-        return max(candidates, key=lambda parts: parts[0].start_offset, default=())
+        return candidates
 
     async def _merge_in_slot(self, finished: asyncio.Event) -> None:
         archiver = self._archiver
@@ -171,6 +207,7 @@ class BucketMerger:
         try:
             event = await self._merge_parts(effect)
         except (ObjectStoreError, RemoteError, FormatError) as error:
+            self._record_failure(effect.parts[0].start_offset, error)
             self._postpone()
             return Failed(effect), error
         finally:

@@ -298,7 +298,7 @@ def test_a_new_replica_learns_epochs_and_producers() -> None:
             assert producer.last_sequence == part.end_offset - 1
             assert list(tail.epochs) == [(1, 0)]
         with pytest.raises(RemoteCorrupt):
-            await reader.tail_state(manifest.parts[0].key(KEYS), 1)
+            await reader.tail_state(manifest.parts[0].key(KEYS), manifest.end_offset)
         with pytest.raises(RemoteCorrupt):
             await reader.tail_state(KEYS.prefix + "nothing", 1)
 

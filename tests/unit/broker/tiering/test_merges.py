@@ -9,6 +9,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from tests.harness.doubles.faulty_store import Fault, Kind
 from tests.harness.histories.merges import append_with_hidden_time, check_merge, restored_at, store_objects
 from tests.harness.replica.archiver_world import Always, run
 from tests.harness.replica.merging import Quiet
@@ -21,6 +22,7 @@ from strandline_broker.tiering import archiver
 from strandline_broker.tiering.divergence import load_offloaded
 from strandline_broker.tiering.merging import merger
 from strandline_broker.tiering.uploader import Pace
+from strandline_cli.restore.filler import has_marker
 from strandline_tiered.formats.keys import ManifestName, PageName, SegmentName
 from strandline_tiered.formats.manifest_format import encode_manifest
 from strandline_tiered.formats.point_cut import Cut, OpenTransaction
@@ -30,6 +32,7 @@ from strandline_tiered.protocol.messages import Repair, RepairDue, Repaired, Rew
 from strandline_tiered.protocol.point_pins import Pins
 from strandline_tiered.protocol.rebuild import find_entries
 from strandline_tiered.reading.verify import Verifier
+from strandline_tiered.restore.plan import FoundPartition
 from strandline_tiered.stores.object_store import PartsSource
 
 MERGED = [(0, 19), (19, 20)]
@@ -295,7 +298,9 @@ def test_a_rebuild_prefers_a_merged_object_to_inputs_that_await_deletion():
         quiet = await twenty(world)
         quiet.archiver.set_pins(Pins())
         await quiet.merge()
-        entries = await find_entries(world.store, KEYS, range(15, 20), quiet.manifest.epochs)
+        world.store.plan = SimpleNamespace(draw=lambda *_: Fault(Kind.SLOW, 1))
+        async with asyncio.timeout(10):  # the footers are read concurrently
+            entries = await find_entries(world.store, KEYS, range(15, 20), quiet.manifest.epochs)
         assert [entry.name for entry in entries] == [part.name for part in quiet.manifest.parts]
 
     run(scenario)
@@ -311,7 +316,8 @@ def test_an_old_backup_uses_only_its_own_part_of_a_merged_object(log_end):
         for remote in (quiet.cold_log(manifest), at_point):
             assert [offset for offset, _ in await read_committed_remote(remote, 0, 1 << 20)] == [*range(8), 9]
             assert await remote.offset_for_timestamp(NOW_MS + 5, 30) is None
-        state = await world.reader.state_at(KEYS, manifest.parts[-1], manifest.epochs)
+        assert not await has_marker(world.store, FoundPartition(KEYS, 0, manifest), manifest.parts[0], 10)
+        state = await world.reader.tail_state(manifest.parts[0].key(KEYS), 10)
         assert [(producer.producer_id, producer.txn_first_offset) for producer in state.producers] == [(5, 8)]
         assert await world.merges.read(quiet.cold_log(manifest), KEYS, manifest.parts[0]) is None
         shorter = await load_offloaded(world.store, KEYS, old_log(quiet, 8, log_end), 0)
@@ -389,5 +395,38 @@ def test_a_verification_is_not_overtaken_by_merges():
         await asyncio.gather(merge_slowly(), Verifier(slow_store, findings.append, at_once=1).run())
         assert world.merges.stored_objects > 10
         assert [finding for finding in findings if finding.is_damage] == []
+
+    run(scenario)
+
+
+def test_each_local_segment_of_a_merged_object_gets_a_last_check():
+    async def scenario(world):
+        quiet = await twenty(world)
+        await quiet.merge()
+        quiet.log.tier.wanted_check = 1
+        await quiet.settle()
+        assert quiet.tier.guard.checked_through == 1
+        del world.bucket.objects[quiet.manifest.parts[0].key(KEYS)]
+        quiet.log.tier.wanted_check = 2
+        await quiet.settle()
+        assert await quiet.offsets() == list(range(20))
+
+    run(scenario)
+
+
+def test_a_run_that_keeps_failing_is_reported_and_blocks_no_other():
+    async def scenario(world):
+        quiet = Quiet(world, retention_bytes=8 * 300)
+        await quiet.upload(10)
+        denied = quiet.manifest.find(6).key(KEYS)
+        world.store.plan = SimpleNamespace(draw=lambda _, key: Fault(Kind.REFUSED) if key == denied else None)
+        for _ in range(6):
+            await quiet.merge()
+            await asyncio.sleep(600)
+        assert quiet.ranges[:2] == [(0, 4), (4, 5)]
+        assert [problem.kind for problem in quiet.archiver.problems] == ["BucketOperationFailing"]
+        world.store.plan = None
+        await quiet.settle()
+        assert (quiet.ranges[1], list(quiet.archiver.problems)) == ((4, 8), [])
 
     run(scenario)
