@@ -323,13 +323,22 @@ def demotion_floor(min_isr: int, state: PartitionState) -> int:
 
 
 def is_kept_out(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
-    """Whether a broker is demoted, and the ISR can spare it."""
+    """Whether a broker is demoted, and neither the ISR nor the last step of a reassignment needs it."""
     if broker_id not in live or not live[broker_id].demoted:
         return False
-    healthy = [
-        ref for ref in state.isr if generation_matches(ref, live) and not live[ref.broker_id].election_rank
-    ]
+    healthy = _healthy_members(state, live)
+    have_others_copied = set(state.adding) <= {broker_id, *state.isr_ids}
+    if have_others_copied and broker_id not in state.removing:
+        if broker_id in state.adding:
+            return False
+        healthy -= set(state.removing)
     return len(healthy) >= demotion_floor(min_isr, state)
+
+
+def _healthy_members(state: PartitionState, live: Live) -> set[int]:
+    return {
+        broker.broker_id for broker in _candidates(state, state.isr, live, RULES) if not broker.election_rank
+    }
 
 
 def awaits_demoted(state: PartitionState, *, live: Live, min_isr: int) -> bool:
@@ -337,7 +346,7 @@ def awaits_demoted(state: PartitionState, *, live: Live, min_isr: int) -> bool:
     for broker_id in state.replicas:
         broker = live.get(broker_id)
         if broker is not None and broker.demoted and not broker.draining and broker_id not in state.isr_ids:
-            return not is_kept_out(state, broker_id, live=live, min_isr=min_isr)
+            return len(_healthy_members(state, live)) < demotion_floor(min_isr, state)
     return False
 
 

@@ -78,7 +78,7 @@ MUTANTS = {
         demotions.update_with_slow_volume,
         {},
         "waits forever",
-        (demotion, "_obstacle", "world.outside", "()"),
+        (demotion, "_would_block_update", "world.outside", "()"),
     ),
     "an ignored switch": (
         demotions.switch_off,

@@ -40,8 +40,8 @@ SUPERSEDED = tuple(replace(_SUPERSEDING, min_isr=min_isr) for min_isr in (1, 2))
 # Any broker may be demoted at any time. Leaders may remove any follower in every configuration.
 _DEMOTING = replace(_PUNCTUAL, log_length=1, demotions=True)
 DEMOTED = tuple(
-    replace(_DEMOTING, brokers=brokers, crashes=crashes, min_isr=min_isr)
-    for (brokers, crashes), min_isr in product(((2, 1), (3, 0)), (1, 2))
+    replace(_DEMOTING, brokers=brokers, epochs=epochs, crashes=crashes, min_isr=min_isr)
+    for (brokers, epochs, crashes), min_isr in product(((2, 3, 1), (3, 2, 0)), (1, 2))
 )
 
 ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES, *SUPERSEDED, *DEMOTED)

@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} is demoted, because it is much slower than the others"
           description: "Its partitions have one in-sync replica fewer. The Cluster's condition BrokerDemoted has the cause."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokerdemoted
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/slow-brokers.md#brokerdemoted
       - alert: StrandlineNoRoomForReplica
         expr: sum by (namespace, instance) (strandline_problems{reason="NoRoomForReplica"}) > 0
         for: 10m

@@ -28,6 +28,8 @@ class SlowCause(StrEnum):
         """Return the cause as a clause for the user."""
         if self is SlowCause.UNREACHABLE:
             return f"the network of broker {broker_id} does not reach all its peers"
+        if self is SlowCause.NETWORK:
+            return f"the network of broker {broker_id} is slow or unreliable"
         return f"the {self.value.replace('-', ' ')} of broker {broker_id} is slow"
 
 

@@ -128,7 +128,11 @@ class RollingUpdate:
         }
         progress = await self._advance(stateful_set, brokers, wait_until)
         if not self._restarting:
-            return progress
+            revision = (stateful_set.get("status") or {}).get("updateRevision")
+            if any(_revision(broker.pod) == revision for broker in brokers):
+                return progress
+            waiting = tuple(replace(problem, has_begun=False) for problem in progress.problems)
+            return replace(progress, problems=waiting)
         problems = list(progress.problems)
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
         if all(problem.reason is not Reason.ROLLING_UPDATE for problem in problems):

@@ -42,3 +42,17 @@ def test_a_move_does_not_wait_for_a_demoted_replica_that_stays():
     copied = transitions.with_isr(moving, [ReplicaRef(number, 1) for number in (0, 1, 3)], min_isr=2)
     assert not transitions.may_drop_old_replicas(copied, live=HEALTHY, min_isr=2)
     assert transitions.may_drop_old_replicas(copied, live=demoted(2), min_isr=2)
+
+
+@pytest.mark.parametrize(
+    ("replicas", "target"),
+    [((0, 2), (1, 2)), ((0, 1, 2), (1, 2)), ((0, 1, 3), (0, 1, 2)), ((0, 1, 2), (0, 1, 3))],
+)
+def test_a_move_waits_only_for_a_demoted_broker_that_may_join(replicas, target):
+    options = {"live": demoted(2), "min_isr": 1}
+    moving = transitions.start_reassignment(new_partition(replicas, HEALTHY), target)
+    others = [ReplicaRef(number, 1) for number in moving.replicas if number != 2]
+    copied = transitions.with_isr(moving, others, min_isr=1)
+    assert transitions.is_kept_out(copied, 2, **options) == transitions.may_drop_old_replicas(
+        copied, **options
+    )

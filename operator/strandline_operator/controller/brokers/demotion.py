@@ -17,7 +17,7 @@ has the effects of a demotion.
     healing    joins, or demotions are switched off
 
 The cluster is *stable* once all expected brokers, and at least three, have run for `STABLE_S` without draining, restarting
-or failing to renew their Leases.
+or failing to renew their Leases. During a rolling update, only an unreachable broker is demoted.
 
 Only the beginning and the end of a demotion are stored. A new controller starts the other timers again, which only delays
 the next change.
@@ -113,7 +113,7 @@ class Demoter:
             return _continue(
                 world, current, suspects.get(current.broker_id), healing_for_s if is_healing else None
             )
-        if candidate_id is None:
+        if candidate_id is None or _would_block_update(world, suspects[candidate_id]):
             return Step()
         wait_s = max(
             CONFIRM_S - suspected_for_s,
@@ -132,9 +132,14 @@ def _obstacle(world: World) -> str | None:
         return f"{SLOW_BROKER_DEMOTION} is false"
     if world.format_version < FORMAT_9:
         return "a broker has an older version"
-    if any(problem.reason is Reason.ROLLING_UPDATE for problem in world.outside):
-        return "a rolling update needs every broker in sync"
     return None
+
+
+def _would_block_update(world: World, cause: SlowCause) -> bool:
+    """Return whether a rolling update has begun, and would wait for a broker only because it is demoted."""
+    if cause is SlowCause.UNREACHABLE:
+        return False  # That broker cannot get in sync anyway.
+    return any(problem.reason is Reason.ROLLING_UPDATE and problem.has_begun for problem in world.outside)
 
 
 def _stable_brokers(world: World) -> tuple[BrokerIdentity, ...]:
@@ -234,6 +239,11 @@ def _continue(world: World, current: Demotion, cause: SlowCause | None, healing_
         return _end(world, current, "its process has stopped")
     if cause is SlowCause.UNREACHABLE and current.cause is not cause:
         return _announce(world, current._replace(cause=cause))  # This cause allows further elections.
+    if current.cause is SlowCause.UNREACHABLE and cause is not SlowCause.UNREACHABLE:
+        # Those elections can lose `acks=1` records, so they must end with the cut.
+        return _store(world, current._replace(cause=cause or SlowCause.NETWORK))
+    if _would_block_update(world, current.cause):
+        return _end(world, current, "a rolling update needs every broker in sync")
     if healing_for_s is None:
         return Step()
     remaining_s = current.hold_ms / 1000 - healing_for_s
@@ -255,16 +265,14 @@ def _end(world: World, demotion: Demotion, why: str) -> Step:
     return _store(world, demotion._replace(ended_at_ms=world.now_ms), notice)
 
 
-def _store(world: World, demotion: Demotion, notice: Notice) -> Step:
+def _store(world: World, demotion: Demotion, *notices: Notice) -> Step:
     """Return the write of the record. It fails if another controller has changed the record."""
     state = world.state
     assert state is not None
     tests, operations = patch_annotation(
         ANNOTATION_DEMOTION, state.demotion, demotion.to_annotation(), has_annotations=state.has_annotations
     )
-    return Step(
-        Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=(notice,))
-    )
+    return Step(Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=notices))
 
 
 def _describe(demotion: Demotion) -> str:

@@ -33,6 +33,8 @@ class Problem:
     """The broker that a rolling update restarts, or whose pod is not running."""
     stalls_at_ms: float | None
     """The wall-clock time of the deadline, or `NEVER`. With None, the reason's entry in `DEADLINES_S` applies."""
+    has_begun: bool
+    """False for a rolling update that has not replaced a pod yet."""
 
     def __init__(
         self,
@@ -43,6 +45,7 @@ class Problem:
         *,
         broker: int | None = None,
         stalls_at_ms: float | None = None,
+        has_begun: bool = True,
     ) -> None:
         object.__setattr__(self, "reason", reason)
         object.__setattr__(self, "message", message)
@@ -50,6 +53,7 @@ class Problem:
         object.__setattr__(self, "listing", listing or reason.listing)
         object.__setattr__(self, "broker", broker)
         object.__setattr__(self, "stalls_at_ms", stalls_at_ms)
+        object.__setattr__(self, "has_begun", has_begun)
 
 
 @dataclass(frozen=True, slots=True)

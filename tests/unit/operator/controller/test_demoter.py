@@ -10,7 +10,9 @@ from strandline_cluster.demotions import demoted_id, last_demotion
 from strandline_cluster.formats import FORMAT_8, FORMAT_9
 from strandline_cluster.model import CLUSTER, BrokerLease, BrokerPhase, Cluster, ClusterState, new_object
 from strandline_cluster.model.slow_peers import SlowCause, SlowPeer
+from strandline_cluster.reasons import Reason
 from strandline_operator.controller.brokers import demotion
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 STEP_S = 10
@@ -139,3 +141,34 @@ def test_a_malformed_record_is_replaced(bench, text):
     bench.state = replace(bench.state, demotion=text)
     assert bench.demoted is None
     assert bench.run(30) == 2
+
+
+UPDATE = Problem(Reason.ROLLING_UPDATE, "waiting")
+
+
+def cut(bench):
+    bench.report(2, SlowCause.UNREACHABLE)
+    bench.change(2, slow_peers=tuple(SlowPeer(number, "first", SlowCause.UNREACHABLE) for number in (0, 1)))
+
+
+def test_an_update_ends_a_demotion_only_once_it_has_begun(bench):
+    assert bench.run(60, outside=(replace(UPDATE, has_begun=False),)) == 2
+    assert bench.run(60, outside=(UPDATE,)) is None
+
+
+def test_a_cut_broker_is_demoted_during_an_update_until_the_cut_ends(bench):
+    cut(bench)
+    assert bench.run(60, outside=(UPDATE,)) == 2
+    bench.report(None)
+    assert bench.run(20, outside=(UPDATE,)) is None
+    assert bench.notices == ["BrokerDemoted", "DemotionEnded"]
+
+
+def test_a_broker_counts_as_unreachable_only_during_the_cut(bench):
+    for _ in range(2):
+        cut(bench)
+        assert bench.run(30) == 2
+        assert last_demotion(bench.state).cause is SlowCause.UNREACHABLE
+        bench.report(None)
+        assert bench.run(10) == 2
+        assert last_demotion(bench.state).cause is SlowCause.NETWORK

@@ -210,3 +210,18 @@ def test_a_disconnected_broker_is_not_restarted_while_it_is_in_an_isr():
         assert client.calls == ["delete b1"]
 
     virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize(("revision", "has_begun"), [("old", False), ("new", True)])
+def test_a_waiting_update_has_begun_if_a_pod_is_up_to_date(revision, has_begun):
+    async def scenario():
+        fleet = Fleet(24)
+        fleet.pods[0] = pod(0, revision)
+        leases = dict.fromkeys(fleet.live, SimpleNamespace(frozen=None))
+        view = SimpleNamespace(partition_sets=list, leases=leases, state=None)
+        controller = SimpleNamespace(view=view, live=lambda: fleet.live, is_store_impaired=True)
+        update = RollingUpdate(Pods(), controller, "shop", "demo", lambda notice: None, Turns(1))
+        progress = await update.step(fleet.stateful_set, fleet.pods.values())
+        assert [problem.has_begun for problem in progress.problems] == [has_begun]
+
+    virtual_run.run(scenario())
