@@ -6,7 +6,8 @@ that they are committed together with the column:
 
     The amount in cents. strandline:{"identities":["shop.Order#3"]}
 
-A column may lack its notes, because an engine can replace a comment. The next record with that field adds them again.
+A column may lack its notes, because an engine can replace a comment. The next record with that field adds them again,
+except that a JSON Schema cannot show whether the earlier strings have quotes.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ class Notes(NamedTuple):
     """The names of the records whose fields are directly in this struct."""
     identities: tuple[str, ...] = ()
     """The Protobuf numbers and Avro aliases of the field. See `Origin.identities`."""
+    reused_in: tuple[str, ...] = ()
+    """The full names of the Avro records in which this field has shared a name or an alias with another field."""
+    branches: tuple[str, ...] = ()
+    """The columns of this struct that are branches of a union, if the struct also has the fields of a record."""
 
 
 def extended(entries: tuple[str, ...], additions: set[str]) -> tuple[str, ...]:
@@ -89,6 +94,8 @@ def _parse(text: str) -> tuple[Notes, str]:
             content=Content(entries["content"]) if "content" in entries else None,
             records=tuple(map(str, entries.get("records", ()))),
             identities=tuple(map(str, entries.get("identities", ()))),
+            reused_in=tuple(map(str, entries.get("reused_in", ()))),
+            branches=tuple(map(str, entries.get("branches", ()))),
         )
     except (ValueError, TypeError):
         return Notes(), text

@@ -2,6 +2,7 @@
 
 The same JSON can be stored in several ways. The value "paid" is `paid` in a column of strings, and `"paid"` in a column
 of JSON text, although Iceberg has one type for both. So the way that a column began with also applies to later schemas.
+If the column has no note about its content, each schema's explicit type decides for that schema's records.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ unnoticed. It returns the values with the table's names and layout, and `schema.
 |---|---|
 | Engines cannot tell the name from another, as with `u` and `U`, or `log.level` beside `log`. | another name |
 | An Avro alias or a Protobuf number shows that the field was renamed. | the columns of both names |
+| A renamed field shares a name with another field, or did so earlier. | only the column of its current name |
 | A union has changed. | see `unions` |
 | The column cannot take the field's type. | IncompatibleError, or with KeepRaw the field is left out |
 """
@@ -96,10 +97,12 @@ class Placement:
                 array, content = casts.time_as_text(array), Content.TIME
             elif is_new:
                 self.warnings.append(time_warning(path))
+        elif self._has_json_schema:
+            # Other schemas may have filled an existing column, so this one does not show what that column holds.
+            if is_new and shape in (shapes.JSON_TEXT, shapes.STRING):
+                content = Content.JSON if shape == shapes.JSON_TEXT else Content.TEXT
         elif shape == shapes.JSON_TEXT and self._spec.columns is None:
             content = content or Content.JSON
-        elif shape == shapes.STRING and self._has_json_schema:
-            content = content or Content.TEXT
         schema.check_primitive(column.type, array.type, path)
         return _Placed(array, column.notes._replace(content=content))
 
@@ -130,6 +133,9 @@ class Placement:
             record = dataclasses.replace(inline, fields=inline.fields | others)
             branches = _arrays_by_name(array)
             array = shapes.struct_array(_arrays_by_name(branches[inline.name]) | branches, array.is_null())
+        if notes.content is not Content.UNION:
+            labels = {label for label, branch in union.fields.items() if branch is not inline}
+            notes = notes._replace(branches=extended(notes.branches, labels))
         return _Placed(self._place_fields(array, record, column, path), notes)
 
     def _place_fields(self, array: pa.Array, record: Record, column: Column, path: str) -> pa.Array:
@@ -168,6 +174,8 @@ class Placement:
             self.warnings.append(name_warning(field, path))
         if field in record.origin.numbers or record.origin.aliases.get(field):
             notes = notes._replace(identities=extended(notes.identities, record.origin.identities(field)))
+        if names.shares_alias(field):
+            notes = notes._replace(reused_in=extended(notes.reused_in, {record.origin.full_name}))
         own = _Placed(values, notes)
         return {name: own} | self._place_renamed(array, record, field, names, name, own)
 
@@ -181,8 +189,11 @@ class Placement:
         for other_name in names.others_of(field):
             other_path = f"{names.path}.{other_name}"
             renaming = f"a schema has renamed {other_path} to {path}"
-            if names.is_assigned(other_name):
-                self.warnings.append(f"{renaming}, and another field has taken the old name")
+            if names.is_assigned(other_name) or names.is_ambiguous(field, other_name):
+                self.warnings.append(
+                    f"{other_path} does not get the values of {path}, because a schema has renamed a field, "
+                    "and another field has had one of its names"
+                )
                 continue
             try:
                 placed[other_name] = self._place(
@@ -245,6 +256,29 @@ class _ColumnNames:
             lacks_note = self.is_assigned(field) and self._by_field.get(name) == name
             if name.lower() not in reserved and (is_free or lacks_note):
                 yield name
+
+    def shares_alias(self, field: str) -> bool:
+        """Return whether a current or former Avro alias links the field to another field of the record."""
+        origin = self._record.origin
+        if field in origin.numbers:
+            return False
+        if field in origin.taken_aliases:
+            return True
+        return any(self.is_assigned(name) for name in self.others_of(field))
+
+    def is_ambiguous(self, field: str, other_name: str) -> bool:
+        """Return whether a column from `others_of` may belong to another field, because a name was reused."""
+        origin = self._record.origin
+        if field in origin.numbers:
+            identities = self.children[other_name].notes.identities
+            return sum(identity.startswith(f"{origin.full_name}#") for identity in identities) > 1
+        if self.shares_alias(field):
+            return True
+        # Avro identifies a field only by its names, so one reused name makes the whole chain of aliases unreliable.
+        linked = self.others_of(field)
+        if field in self._by_field:
+            linked.append(self._by_field[field])
+        return any(origin.full_name in self.children[name].notes.reused_in for name in linked)
 
     def others_of(self, field: str) -> list[str]:
         """Return the columns that have this field under another name."""

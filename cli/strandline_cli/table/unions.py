@@ -60,6 +60,8 @@ def check_branches(union: Union, inline: Record | None, column: Column, path: st
     for label in union.fields.keys() & children.keys():
         settled.update(children[label].children())
     for name in sorted(children.keys() - union.fields.keys() - settled):
+        if inline is not None and name not in column.notes.branches:
+            continue  # The inline record has dropped this field.
         for label, branch in union.fields.items():
             if branch is inline:
                 continue

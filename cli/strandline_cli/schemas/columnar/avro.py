@@ -239,7 +239,9 @@ def _origin_of(record: dict[str, Any]) -> Origin:
         field["name"]: [alias for alias in field[ALIASES] if alias not in names] for field in record["fields"]
     }
     former_names = tuple(alias.rpartition(".")[2] for alias in record[ALIASES])
-    return Origin(shown_name(record["name"]), former_names, aliases)
+    old_names = {alias for field in record["fields"] for alias in field[ALIASES] if alias != field["name"]}
+    taken_aliases = frozenset(old_names & names)
+    return Origin(shown_name(record["name"]), former_names, aliases, taken_aliases=taken_aliases)
 
 
 def _plan_record(schema: dict[str, Any], fields: dict[str, _Plan]) -> _Plan:

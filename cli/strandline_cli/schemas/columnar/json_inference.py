@@ -15,6 +15,7 @@ each one which types the schemas declare and which kinds of values the sample ha
 A schema declares types *explicitly* with `type` and `properties`. It *implies* others, for example with `enum`, `const`
 or `then`. Exports and existing tables have columns that were chosen from the explicit types alone, and must keep them.
 So the implied types apply only to fields that would otherwise be unknown, and to the new columns of a table.
+A *conditional* part, such as `then`, describes only some of the valid values. It can add fields, but changes no type.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import dataclasses
 import functools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from strandline_cli.client.exact_json import Number
@@ -65,6 +67,14 @@ _DEPTHS: Final = (shapes.MAX_DEPTH, 6, 4, 3, 2, 1)
 """If schemas expand to too many fields, the next of these depths is tried. Deeper values become JSON text."""
 
 
+class _Level(IntEnum):
+    """Which declarations of a schema are read. Each level includes the lower ones."""
+
+    EXPLICIT = 1
+    IMPLIED = 2
+    CONDITIONAL = 3
+
+
 class _Position:
     """The evidence for one position in the documents."""
 
@@ -101,17 +111,18 @@ def infer(sample: Sequence[bytes], schemas: Sequence[Schema]) -> Shape:
     """Return the shape for these values and schemas. Raises SchemaError if it would be too large."""
     if not schemas:
         return _shape_with_sample(_Position(), sample)
-    explicit = _infer_within_limits(sample, schemas, reads_implied=False)
-    complete = _infer_within_limits([], schemas, reads_implied=True)
-    return _supplement(explicit, complete, replaces_text=False)
+    explicit = _infer_within_limits(sample, schemas, _Level.EXPLICIT)
+    implied = _infer_within_limits([], schemas, _Level.IMPLIED)
+    return _with_conditional_fields(_supplement(explicit, implied, replaces_text=False), schemas)
 
 
 def declared_by(schema: Schema) -> DeclaredJson:
     """Return what one schema declares, without a sample."""
-    explicit = _infer_within_limits([], [schema], reads_implied=False)
-    complete = _infer_within_limits([], [schema], reads_implied=True)
+    explicit = _infer_within_limits([], [schema], _Level.EXPLICIT)
+    implied = _infer_within_limits([], [schema], _Level.IMPLIED)
     # The implied parts may exceed a limit or be recursive, which must not turn explicit types into JSON text.
-    return DeclaredJson(explicit, _supplement(complete, explicit, replaces_text=True))
+    unconditional = _supplement(implied, explicit, replaces_text=True)
+    return DeclaredJson(explicit, _with_conditional_fields(unconditional, [schema]))
 
 
 def name_of(schema: Schema) -> str | None:
@@ -121,12 +132,16 @@ def name_of(schema: Schema) -> str | None:
     return name[:_MAX_NAME_CHARACTERS] if isinstance(name, str) and _is_field_name(name) else None
 
 
-def _infer_within_limits(sample: Sequence[bytes], schemas: Sequence[Schema], *, reads_implied: bool) -> Shape:
+def _with_conditional_fields(shape: Shape, schemas: Sequence[Schema]) -> Shape:
+    return _supplement(shape, _infer_within_limits([], schemas, _Level.CONDITIONAL), replaces_text=False)
+
+
+def _infer_within_limits(sample: Sequence[bytes], schemas: Sequence[Schema], level: _Level) -> Shape:
     for max_depth in _DEPTHS:
         root = _Position()
         try:
             for schema in schemas:
-                _Declarations(schema, max_depth, reads_implied=reads_implied).add_to(root)
+                _Declarations(schema, max_depth, level).add_to(root)
             return _shape_with_sample(root, sample)
         except (SchemaError, RecursionError):
             continue
@@ -275,10 +290,11 @@ class _Scope(NamedTuple):
 class _Declarations:
     """Reads the types and properties of a JSON Schema. What it does not understand is left to the sample."""
 
-    def __init__(self, schema: Schema, max_depth: int, *, reads_implied: bool) -> None:
+    def __init__(self, schema: Schema, max_depth: int, level: _Level) -> None:
         self._documents = Documents(schema)
         self._max_depth = max_depth
-        self._reads_implied = reads_implied
+        self._reads_implied = level >= _Level.IMPLIED
+        self._reads_conditional = level >= _Level.CONDITIONAL
         self._part_count = 0
 
     def add_to(self, root: _Position) -> None:
@@ -319,8 +335,9 @@ class _Declarations:
         match part:
             case {"minimum": int() | float() as minimum, "maximum": int(maximum)}:
                 position.is_unsigned |= minimum >= 0 and maximum == (1 << 64) - 1
-        for branch in _conditional_parts(part):
-            self._declare(position, branch, scope)
+        if self._reads_conditional:
+            for branch in _conditional_parts(part):
+                self._declare(position, branch, scope)
         if "properties" in part:
             for name in _as_list(part.get("required")):
                 if isinstance(name, str):

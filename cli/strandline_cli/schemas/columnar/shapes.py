@@ -66,6 +66,8 @@ class Origin:
     """The Avro aliases of the fields."""
     numbers: dict[str, int] = dataclasses.field(default_factory=dict)
     """The Protobuf numbers of the fields."""
+    taken_aliases: frozenset[str] = frozenset()
+    """The names of Avro fields that another field lists as an alias. They are not in `aliases`."""
 
     def identities(self, field: str) -> set[str]:
         """Return texts such as `shop.Order#3` or `shop.Order.total`. Two versions of a field share at least one."""

@@ -129,12 +129,11 @@ def test_a_name_with_a_dot_beside_an_object(producer, existing, value):
     [
         {"enum": ["paid", None]},
         {"const": "paid"},
-        {"if": {}, "then": {"type": "string"}},
         {"$ref": "#text"},
         {"$ref": "order.json#/definitions/text"},
     ],
 )
-def test_an_implied_type_applies_to_new_columns_and_no_column_changes_its_quoting(producer, part):
+def test_an_implied_type_applies_to_new_columns_and_they_keep_their_quoting(producer, part):
     shared = {
         "$id": "https://example.com/order.json",
         "definitions": {"text": {"$id": "#text", "type": "string"}},
@@ -144,8 +143,78 @@ def test_an_implied_type_applies_to_new_columns_and_no_column_changes_its_quotin
         for state in (part, {"type": "string"}, {})
     ]
     assert MemoryTable(producer).append(*records)["value"] == [{"state": "paid"}] * 3
+    assert MemoryTable(producer).append(*reversed(records))["value"] == [{"state": '"paid"'}] * 3
     existing = MemoryTable(producer, pa.struct({"state": pa.string()}))
-    assert existing.append(*records)["value"] == [{"state": '"paid"'}] * 3
+    assert existing.append(records[0])["value"] == [{"state": '"paid"'}]
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_each_schema_keeps_its_quoting_in_a_column_without_notes(producer, order):
+    table = MemoryTable(producer, pa.struct({"state": pa.string()}))
+    for part, stored in order([({"enum": ["paid"]}, '"paid"'), ({"type": "string"}, "paid")]):
+        data = producer.json({"properties": {"state": part}}, {"state": "paid"})
+        assert table.append(data)["value"] == [{"state": stored}]
+
+
+@pytest.mark.parametrize(
+    ("general", "conditional", "value", "stored"),
+    [
+        ({}, {"type": "string"}, [1], "[1]"),
+        ({"type": "object"}, {"properties": {"text": {"type": "string"}}}, {"a": 1}, '{"a":1}'),
+        ({"type": "array"}, {"items": {"type": "string"}}, [1], ["1"]),
+        ({"type": "integer"}, {"minimum": 0, "maximum": 2**64 - 1}, -1, -1),
+    ],
+)
+def test_a_conditional_part_adds_fields_and_narrows_none(producer, general, conditional, value, stored):
+    definition = {
+        "properties": {"data": general},
+        "if": {"required": ["language"]},
+        "then": {"properties": {"data": conditional, "language": {"type": "string"}}},
+    }
+    rows = MemoryTable(producer).append(
+        producer.json(definition, {"data": value}), producer.json(definition, {"language": "en"})
+    )
+    assert rows["value"] == [{"data": stored, "language": None}, {"data": None, "language": "en"}]
+    assert rows["error"] == [None, None]
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+@pytest.mark.parametrize("second_field", ["reserved 2;", "int64 gross = 2;"])
+def test_a_reused_protobuf_name_gets_no_values_of_other_names(producer, order, second_field):
+    table = MemoryTable(producer)
+    for fields in order(["int64 price = 1;", "int64 net = 1; int64 price = 2;"]):
+        table.append(producer.protobuf(f"message Order {{ {fields} }}", {"price": 6}))
+    data = producer.protobuf(f"message Order {{ int64 net = 1; {second_field} }}", {"net": 5})
+    (value,) = table.append(data)["value"]
+    assert (value["net"], value["price"]) == (5, None)
+
+
+@pytest.mark.parametrize(("first_version", "aliases"), [(0, []), (0, ["price"]), (1, []), (2, ["price"])])
+def test_a_reused_avro_name_keeps_both_fields_apart(producer, first_version, aliases):
+    def order(*fields):
+        return producer.avro(record("Order") | {"fields": list(fields)}, {"net": 5, "price": 6})
+
+    price, net = {"name": "price", "type": "long"}, {"name": "net", "type": "long", "aliases": aliases}
+    versions = [order(price), order(net | {"aliases": ["price"]}), order(net, price)]
+    table = MemoryTable(producer)
+    for data in versions[first_version:]:
+        table.append(data)
+    rows = table.append(order(net), order(price))
+    assert rows["value"] == [{"net": 5, "price": None}, {"net": None, "price": 6}]
+    if first_version < 2:
+        assert any("does not get the values" in warning for warning in table.warnings)
+
+
+@pytest.mark.parametrize("dropped", ["note", "uuid", "query_string"])
+def test_a_dropped_field_is_not_a_former_branch(producer, dropped):
+    table, card = MemoryTable(producer), record("Card", cents="long", **{dropped: "string"})
+    table.append(producer.avro(record("Order", pay=card), {"pay": {"cents": 1, dropped: "a"}}))
+    rows = table.append(payment(producer, [CARD, "string"]))
+    assert rows["value"] == [{"pay": {"cents": 50, dropped: None, "string": None}}]
+    with pytest.raises(
+        IncompatibleRowError, match=r"pay\.string in the table would move to value\.pay\.bytes"
+    ):
+        table.append(payment(producer, [CARD, "bytes"]))
 
 
 @pytest.mark.parametrize("moment", [datetime.min, datetime.max])  # noqa: DTZ901 - the test adds the zone
