@@ -57,6 +57,8 @@ ENTRYPOINT ["strandline"]
 CMD ["--help"]
 
 FROM runtime AS iceberg
+# pyarrow needs the C++ runtime, which a base image for Python need not have. If it has one, the loader prefers that copy.
+COPY --from=build /usr/lib/*-linux-gnu/libstdc++.so.6 /usr/lib/
 COPY --from=build-iceberg /opt/strandline /opt/strandline
 # pyiceberg imports the clients of AWS, Azure and Google only when a catalog needs them, so the build checks them.
 RUN python -c 'import pyiceberg, strandline_cli.table.writer' \
