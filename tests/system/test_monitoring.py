@@ -90,6 +90,7 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             await client.close()
             await until(lambda: points_of(broker.view.state).interval_ms)
             broker.transaction_watch.hanging = (HangingTransaction("t", UUID(int=1), 0, 7, 5, 9, 1000.0),)
+            broker.slowness.peer_delays_s = lambda: {"1": 0.001}  # a single broker has no peer
             server = HttpServer(broker)
             host, port = await server.start("127.0.0.1", 0)
             try:
