@@ -56,15 +56,15 @@ _EXIT_PIPE_FD = 3
 _ORPHAN_POLL_S = 0.05
 # Broker defaults for a single machine. A group's first rebalance is not delayed, as in Kafka's sample configuration.
 # Inter-broker traffic uses only the loopback interface, so encryption would waste CPU time.
+# The journals are small, because the brokers write little and share one disk.
 DEV_DEFAULTS = {
     "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
     "STRANDLINE_INTER_BROKER_ENCRYPTION": "false",
+    "STRANDLINE_JOURNAL_BYTES": str(16 << 20),
 }
 # A broker normally slows and then rejects producers when its disk fills up, so that uploads to the bucket can free
 # space. Here the disk is shared with other programs and usually with the bucket, so uploads would not help.
 NO_DISK_PRESSURE = ("tiering_disk_throttle_percent=100", "tiering_disk_refuse_percent=100")
-# A development cluster writes little, and all its brokers share one disk.
-_SMALL_JOURNAL = f"journal_bytes={16 << 20}"
 # Settings that `--config` must not override, with the option that controls each.
 RESERVED_SETTINGS = {
     "broker_id": "--brokers",
@@ -190,8 +190,6 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
         "tiering_force_bucket=true",
         *NO_DISK_PRESSURE,
     ]
-    if given_setting(options.assignments, "journal_bytes") is None:
-        assignments.append(_SMALL_JOURNAL)
     if options.endpoint_url:
         assignments.append(f"tiering_endpoint_url={options.endpoint_url}")
     if options.racks:
