@@ -61,3 +61,9 @@ def _freeze_survivors() -> None:
     """Likewise hide what earlier modules have imported or cached, after collecting their garbage."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture
+def unknown_successors(monkeypatch) -> None:
+    """Keep a leader without the store from learning of its successor, as when it cannot reach its peers either."""
+    monkeypatch.setattr("strandline_broker.server.successor_watch.is_successor", lambda *_: False)

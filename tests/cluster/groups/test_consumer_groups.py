@@ -257,6 +257,7 @@ def test_heartbeats_succeed_while_only_the_cluster_store_is_unavailable(tmp_path
     run(scenario())
 
 
+@pytest.mark.usefixtures("unknown_successors")
 def test_a_coordinator_that_has_a_successor_stops_before_the_partition_has_a_new_owner(tmp_path):
     async def scenario():
         async with three_brokers(tmp_path) as (three, stores, old, old_client, member):

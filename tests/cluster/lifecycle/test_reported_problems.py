@@ -176,6 +176,8 @@ def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path):
                 assert await demo.condition(CLUSTER) == ("False", "RequestsFailing")
                 assert f"{CONSUMER_OFFSETS}-" in (await demo.lines())[0]
             await demo.keep_asking(15, *request)
+            assert await demo.condition(CLUSTER) == ("True", "SlowAcknowledgements")
+            await demo.keep_asking(70, *request)
             assert await demo.condition(CLUSTER) == ("True", "Ready")
 
     run(scenario())

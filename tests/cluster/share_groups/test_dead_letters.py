@@ -334,6 +334,7 @@ def test_a_gap_inside_a_batch_gets_no_letter_although_no_worker_reports_it(tmp_p
             worker = await configured_worker(q, settings=SETTINGS | {DEAD_LETTER_COPY: copies})
             while acquired(await worker.fetch(max_wait=2000)):
                 await worker.client.close()
+                await asyncio.sleep(0.1)  # a member that returns before the close arrives keeps its locks
                 worker = await q.worker()
             written = await letters(*t.three.brokers.values())
             assert [letter.offset for letter in written if letter.offset < 5] == [1, 3, 4]

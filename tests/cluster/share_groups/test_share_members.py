@@ -271,6 +271,7 @@ def test_a_stuck_deletion_does_not_keep_other_topics_from_being_initialized(tmp_
     run(scenario())
 
 
+@pytest.mark.usefixtures("unknown_successors")
 def test_a_broker_that_has_a_successor_neither_assigns_nor_delivers_nor_confirms(tmp_path):
     async def scenario():
         async with trio(tmp_path) as three:
