@@ -389,6 +389,7 @@ def test_the_identity_names_the_process() -> None:
 def test_how_full_the_disk_is_as_metrics_and_json() -> None:
     async def main() -> None:
         broker = fake_broker()
+        broker.inode_watch.inodes = None
         async with serving(broker) as http:
             async with http.get("/metrics") as answer:
                 assert "strandline_disk_" not in await answer.text(), "nobody looked"

@@ -14,7 +14,14 @@ from aiohttp import web
 from tests.harness.cluster.support import partition_set
 from tests.harness.net import idle_clock
 
-from strandline_cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
+from strandline_cluster.model import (
+    BrokerIdentity,
+    BrokerLease,
+    Endpoint,
+    PartitionState,
+    ReplicaRef,
+    http_endpoint,
+)
 from strandline_operator.controller.brokers.load_history import Measurements
 from strandline_operator.controller.runtime import broker_http
 from strandline_operator.controller.runtime.tier_poller import TierPoller
@@ -86,7 +93,7 @@ class Brokers:
         return broker_id < 8
 
     def live(self) -> dict[int, Any]:
-        return {n: SimpleNamespace(draining=False) for n in self.view.leases if self.holds(n)}
+        return {n: BrokerIdentity(n, 1, "run") for n in self.view.leases if self.holds(n)}
 
     def topics(self) -> tuple[TopicSets, ...]:
         return group_sets([self.part], {})
