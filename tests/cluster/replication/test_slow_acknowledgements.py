@@ -9,6 +9,7 @@ from tests.harness.timed_cluster import run_timed
 from tests.simulation.admin import Admin
 from tests.simulation.sickness import sick
 
+from strandline_broker.net.connection import Connection
 from strandline_broker.server import registration
 from strandline_broker.server.slowness import vitals
 from strandline_cluster.formats import FORMAT_8
@@ -30,15 +31,33 @@ def test_the_leader_and_the_follower_are_named_until_the_fault_ends(sickness, ca
     run_timed(scenario, brokers=2, interval_s=1.0)
 
 
-def test_a_quota_raises_no_report():
-    async def scenario(timed):
-        await Admin(timed.new_client("admin")).limit_producers(20.0)
-        await asyncio.sleep(60)
-        latencies_s = [write.latency_s for write in timed.writes[-4:]]
-        assert max(latencies_s) > 5, f"the quota has no effect: {latencies_s}"
-        assert timed.slow_acknowledgements() == {}
+async def exceed_a_quota(timed):
+    await Admin(timed.new_client("admin")).limit_producers(200.0)  # Every window still has a write.
+    await asyncio.sleep(60)
+    latencies_s = [write.latency_s for write in timed.writes[-10:]]
+    assert max(latencies_s) > 1, f"the quota has no effect: {latencies_s}"
+    assert timed.slow_acknowledgements() == {}, "wrong report"
 
-    run_timed(scenario, brokers=1, min_isr=1)
+
+def test_a_quota_raises_no_report():
+    run_timed(exceed_a_quota, brokers=1, min_isr=1)
+
+
+@pytest.mark.hot_mutant
+def test_a_quota_would_raise_a_report_if_its_pauses_counted(monkeypatch):
+    throttle = Connection.throttle
+
+    async def scenario(timed):
+        def count_and_throttle(connection, seconds):
+            timed.nodes[0].broker.replicas.write_waits.add(seconds)
+            throttle(connection, seconds)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Connection, "throttle", count_and_throttle)
+            await exceed_a_quota(timed)
+
+    with pytest.raises(AssertionError, match="wrong report"):
+        run_timed(scenario, brokers=1, min_isr=1)
 
 
 def test_a_healthy_cluster_is_measured_without_trial_writes(monkeypatch):

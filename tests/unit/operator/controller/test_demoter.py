@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from tests.harness.source_mutant import mutate
 
 from strandline_cluster.demotions import demoted_id, last_demotion
 from strandline_cluster.formats import FORMAT_8, FORMAT_9
@@ -96,6 +97,13 @@ def test_a_second_broker_waits_for_the_first_and_for_the_cool_down(bench):
     assert bench.run(600) is None
     assert bench.run(10) == 1
     assert bench.notices == ["BrokerDemoted", "DemotionEnded", "BrokerDemoted"]
+
+
+def test_a_second_broker_would_not_wait_if_the_first_demotion_were_ignored(bench, monkeypatch):
+    assert bench.run(30) == 2
+    mutate(monkeypatch, demotion.Demoter, "step", "not last.ended_at_ms", "False")
+    bench.report(1)
+    assert bench.run(60) == 1
 
 
 def test_a_restart_ends_the_demotion_without_raising_the_hold_time(bench):
