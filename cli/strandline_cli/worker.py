@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cluster.model import Object
 from strandline_cluster.store import ClusterStore, NotFound, StoreError
 from strandline_cluster.workers import REPORT_INTERVAL_S, WorkerKind

@@ -14,17 +14,17 @@ from uuid import UUID
 import pyarrow as pa
 
 from strandline_cli.client import positions
-from strandline_cli.client import settings as client_settings
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import Kind, Position
-from strandline_cli.commands.export import KEY_FORMATS, VALUE_FORMATS, bucket_source, cluster_source
-from strandline_cli.commands.tier_bucket import BucketChoice
-from strandline_cli.export.model import OpenSource
+from strandline_cli.export.choices import KEY_FORMATS, VALUE_FORMATS, bucket_source, cluster_source
 from strandline_cli.export.ranges import Selection
 from strandline_cli.export.reader import Decoding
+from strandline_cli.kafka import settings as client_settings
+from strandline_cli.reading.source import OpenSource
 from strandline_cli.schemas.columns import check_options
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.options import open_registry
+from strandline_cli.store.bucket import BucketChoice
 from strandline_cli.store.layout import DEFAULT_DATA_DIR
 
 _Path = str | os.PathLike[str]

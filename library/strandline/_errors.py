@@ -32,8 +32,8 @@ def public_errors() -> Iterator[None]:
     """Raise the errors of the command line as ReadError."""
     from click import ClickException
 
-    from strandline_cli.client import gaps
     from strandline_cli.errors import CommandError
+    from strandline_cli.reading import gaps
     from strandline_cli.text import safe
 
     try:

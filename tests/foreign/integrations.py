@@ -19,7 +19,7 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
-from strandline_cli.client.java_formats import parse_jaas, parse_properties
+from strandline_cli.kafka.java_formats import parse_jaas, parse_properties
 from strandline_operator.controller.users.user_passwords import Connection, client_settings
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
 from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.kafka.connections import Connections
 from strandline_cli.requeue import run as requeue_run
 from strandline_cli.requeue.report import Report
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC

@@ -16,7 +16,7 @@ from tests.simulation.store_server import Snapshot
 
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cluster.model import KINDS
 from strandline_tiered.reading.verify import Verifier
 

@@ -11,8 +11,8 @@ from typing import Any
 import pyarrow as pa
 from pyiceberg.table import Table
 
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.export import rows as export_rows
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.table.access import Access
 from strandline_cli.table.catalog import open_catalog
 from strandline_cli.table.checkpoint import BatchDigest, Checkpoint, Position

@@ -25,7 +25,7 @@ from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 from strandline_cli.client.admin import transactions
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
-from strandline_cli.client.protocol import security
+from strandline_cli.kafka import security
 
 pytestmark = pytest.mark.long_running
 # Brokers apply these commands' changes a moment after the commands return.

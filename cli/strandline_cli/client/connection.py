@@ -26,8 +26,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from strandline_cli.client import advertised
-from strandline_cli.client import settings as client_settings
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import settings as client_settings
 from strandline_cli.store.layout import DataDir, open_store
 from strandline_cli.text import warn
 

@@ -15,10 +15,11 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any, Final
 
 import click
+
+from strandline_cli.kafka.settings import user_of
 
 Command = Callable[..., Any]
 # Keys in the `meta` of click's context, for the values of `remember_user` and `needs`.
@@ -78,20 +79,3 @@ def advice(error_name: str, message: str = "") -> str | None:
             f"if this is a tenant's user, the name must begin with the tenant's prefix, such as \"{tenant_match[1]}\""
         )
     return "; ".join(steps) or None
-
-
-def user_of(settings: Mapping[str, str]) -> str:
-    """Describe the principal that these librdkafka settings authenticate as."""
-    if settings.get("security.protocol", "").upper().startswith("SASL"):
-        name = settings.get("sasl.username")
-        return f"User:{name}" if name else "the user of your token"
-    pem, location = settings.get("ssl.certificate.pem", ""), settings.get("ssl.certificate.location")
-    if not pem and not location:
-        return "User:ANONYMOUS"
-    from cryptography import x509
-
-    try:
-        certificate = x509.load_pem_x509_certificate(pem.encode() or Path(str(location)).read_bytes())
-    except (OSError, ValueError):
-        return "the user of your certificate"
-    return f"the user of the certificate {certificate.subject.rfc4514_string()}"

@@ -7,15 +7,17 @@ operations*, which the broker reports with the description of a topic or of the 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
+
+import click
 
 from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.results import UnknownTopicError, explain, failed, is_error, result_of
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
-    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.admin import AdminClient, TopicMetadata  # type: ignore[attr-defined]
 
 
 _PERMISSION_TIMEOUT_S = 5.0
@@ -51,6 +53,31 @@ def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
     if future.exception() is not None:
         return False
     return operation in {permitted.name for permitted in future.result().authorized_operations or ()}
+
+
+def read_brokers(admin: AdminClient) -> Any:
+    """Return the cluster's brokers and its controller. Raises ClickException."""
+    return result_of(admin.describe_cluster(request_timeout=TIMEOUT_S))
+
+
+def all_topics(admin: AdminClient) -> Mapping[str, TopicMetadata]:
+    """Return the metadata of the topics that the user may describe."""
+    return admin.list_topics(timeout=TIMEOUT_S).topics
+
+
+def describe_with_permissions(admin: AdminClient, topic: str) -> Any:
+    """Return the TopicDescription with the user's permissions, or None for an unknown topic. Raises ClickException."""
+    from confluent_kafka import KafkaError, TopicCollection
+
+    future = admin.describe_topics(
+        TopicCollection([topic]), include_authorized_operations=True, request_timeout=TIMEOUT_S
+    )[topic]
+    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
+        return None
+    try:
+        return result_of(future)
+    except click.ClickException as error:
+        raise type(error)(f"topic {topic}: {error.message}") from None
 
 
 def find_topic(admin: AdminClient, name: str) -> Any:

@@ -14,9 +14,9 @@ from typing import Any
 import click
 
 from strandline_cli.client import denials
-from strandline_cli.client import settings as client_settings
 from strandline_cli.client.connection import BOOTSTRAP_SERVERS, KAFKA_PORT_ADVICE, Target
 from strandline_cli.client.results import NoResponseError, UnknownTopicError
+from strandline_cli.kafka import settings as client_settings
 from strandline_cli.store.layout import DEFAULT_DATA_DIR
 from strandline_cli.text import warn
 

@@ -23,10 +23,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, Extent, Gap
 from strandline_cli.client.positions import Kind, Partition, Position, known_offsets
+from strandline_cli.kafka.model import Extent
 from strandline_cli.output import plural, printable, warn
+from strandline_cli.reading import gaps
+from strandline_cli.reading.gaps import Cause, Gap
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer

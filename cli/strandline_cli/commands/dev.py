@@ -24,7 +24,7 @@ from typing import NamedTuple
 import click
 
 from strandline_broker.wire.scanner import IS_COMPILED, UNCOMPILED_WARNING
-from strandline_cli.dev.bucket import choose_bucket, given_bucket
+from strandline_cli.dev.bucket import choose_bucket
 from strandline_cli.dev.processes import (
     RESERVED_SETTINGS,
     BrokerProcess,
@@ -40,6 +40,7 @@ from strandline_cli.dev.processes import (
     topic_defaults,
 )
 from strandline_cli.dev.settings import omitted_settings
+from strandline_cli.store.bucket import given_bucket
 from strandline_cli.store.layout import (
     DEFAULT_DATA_DIR,
     INTERNAL_LISTENER,

@@ -20,7 +20,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
-from uuid import UUID
 
 import click
 
@@ -28,25 +27,24 @@ from strandline_cli.client.connection import Target
 from strandline_cli.client.name_arguments import topic_argument
 from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
-from strandline_cli.commands.tier_bucket import ACCESS_OPTIONS, BucketChoice, opened
+from strandline_cli.commands.tier_bucket import ACCESS_OPTIONS
+from strandline_cli.export.choices import KEY_FORMATS, VALUE_FORMATS, bucket_source, cluster_source
 from strandline_cli.export.extra import require_arrow
 from strandline_cli.output import format_table, printable, warn
 from strandline_cli.progress_line import ProgressLine
-from strandline_cli.schemas.key_types import KEY_TYPES
 from strandline_cli.schemas.options import open_registry
+from strandline_cli.store.bucket import BucketChoice
 from strandline_cluster.validation.quantity import format_time
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from strandline_cli.export.model import OpenSource
     from strandline_cli.export.ranges import Plan
     from strandline_cli.export.reader import Decoding, TopicReader
     from strandline_cli.export.row_errors import ErrorRow
+    from strandline_cli.reading.source import OpenSource
 
 Command = Callable[..., Any]
-VALUE_FORMATS: Final = ("bytes", "text", "json")
-KEY_FORMATS: Final = tuple(dict.fromkeys((*VALUE_FORMATS, *KEY_TYPES)))
 _BUCKET_PARAMETERS: Final = (
     "cluster",
     "endpoint_url",
@@ -74,23 +72,6 @@ _OTHER_SUFFIXES: Final = (
 )
 """The endings of file names from which a user would expect another format than Parquet."""
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
-
-
-def cluster_source(target: Target) -> OpenSource:
-    """Return the source that reads from brokers. Raises ClickException, CommandError."""
-    from strandline_cli.client.protocol.endpoint import Endpoint
-    from strandline_cli.export.protocol_source import open_cluster
-
-    endpoint = Endpoint(target.addresses, target.settings)
-    endpoint.validate()
-    return functools.partial(open_cluster, endpoint)
-
-
-def bucket_source(choice: BucketChoice, cluster_id: UUID | None) -> OpenSource:
-    """Return the source that reads from a bucket."""
-    from strandline_cli.export.bucket_source import open_bucket_source
-
-    return functools.partial(open_bucket_source, functools.partial(opened, choice), cluster_id)
 
 
 def _source_options(command: Command) -> Command:

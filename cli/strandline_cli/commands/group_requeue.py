@@ -161,9 +161,9 @@ def _run_requeue(request: Request, target: Target, report: Report) -> str | None
 
     from strandline_broker.seams.clock import SystemClock
     from strandline_broker.seams.local_network import LocalNetwork
-    from strandline_cli.client.protocol.connections import Connections
-    from strandline_cli.client.protocol.endpoint import Endpoint
-    from strandline_cli.export.protocol_source import SIDE
+    from strandline_cli.kafka.connections import Connections
+    from strandline_cli.kafka.endpoint import Endpoint
+    from strandline_cli.reading.protocol_source import SIDE
     from strandline_cli.requeue import run
 
     endpoint = Endpoint(target.addresses, target.settings)

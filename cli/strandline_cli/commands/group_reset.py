@@ -26,10 +26,10 @@ from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.committed import Offsets
 from strandline_cli.client.admin.groups import DEAD, SHARE, Group, no_group
 from strandline_cli.client.completion import names_of
-from strandline_cli.client.connection import TIMEOUT_S, Target
+from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import locate
 from strandline_cli.client.denials import needs
-from strandline_cli.client.lookups import find_topic
+from strandline_cli.client.lookups import all_topics, find_topic
 from strandline_cli.client.name_arguments import check_name, names_argument
 from strandline_cli.client.offsets import describe_lost_partitions
 from strandline_cli.client.options import Option, cluster_options
@@ -221,7 +221,7 @@ def _default_partitions(admin: AdminClient, offsets: Mapping[Partition, int | No
     """
     if not is_spelled("seek"):
         return set(offsets)
-    existing = admin.list_topics(timeout=TIMEOUT_S).topics
+    existing = all_topics(admin)
     read_topics = {topic for topic, _ in offsets if topic in existing}
     return {(topic, number) for topic in read_topics for number in existing[topic].partitions}
 
@@ -231,7 +231,7 @@ def _reject_lost_partitions(admin: AdminClient, partitions: Collection[Partition
 
     No broker can report the offsets of such a partition, so without this check the user would get only a timeout.
     """
-    topics = admin.list_topics(timeout=TIMEOUT_S).topics
+    topics = all_topics(admin)
     for name in sorted({topic for topic, _ in partitions} & topics.keys()):
         lost = [
             number

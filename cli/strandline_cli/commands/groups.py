@@ -20,11 +20,11 @@ import click
 
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
-from strandline_cli.client.admin.groups import SHARE, Group, no_group
+from strandline_cli.client.admin.groups import SHARE, Group, no_group, request_deletion
 from strandline_cli.client.completion import names_of
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import Target
-from strandline_cli.client.denials import needs, user_of
+from strandline_cli.client.denials import needs
 from strandline_cli.client.lookups import is_permitted_on_cluster
 from strandline_cli.client.name_arguments import check_name, names_argument
 from strandline_cli.client.options import cluster_options
@@ -39,6 +39,7 @@ from strandline_cli.commands.group_listing import print_summaries, read_summarie
 from strandline_cli.commands.group_requeue import requeue
 from strandline_cli.commands.group_reset import reset
 from strandline_cli.commands.words import Commands
+from strandline_cli.kafka.settings import user_of
 from strandline_cli.output import NAME, WIDE, output_option, plural, print_object, printable, warn
 
 if TYPE_CHECKING:
@@ -240,7 +241,7 @@ def _warn_about_deletion(selected_groups: Sequence[Group]) -> None:
 def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:
     """Delete groups and print each success. Raises ClickException for the failures, after all groups were tried."""
     failures = {}
-    for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
+    for name, future in request_deletion(admin, names).items():
         try:
             result_of(future)
         except click.ClickException as error:

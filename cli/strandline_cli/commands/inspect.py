@@ -33,21 +33,13 @@ from typing import Any, NamedTuple, TypeVar
 import click
 
 from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents
-from strandline_cli.client.connection import TIMEOUT_S, Target
+from strandline_cli.client.connection import Target
+from strandline_cli.client.lookups import all_topics, read_brokers
 from strandline_cli.client.name_arguments import names_argument
 from strandline_cli.client.options import cluster_options
-from strandline_cli.client.results import result_of
 from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
-from strandline_cli.output import (
-    WIDE,
-    format_table,
-    listed,
-    output_option,
-    print_object,
-    printable,
-    to_yaml,
-)
+from strandline_cli.output import WIDE, format_table, listed, output_option, print_object, printable, to_yaml
 from strandline_cli.store import summary
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.namespaces import namespaced_objects
@@ -439,9 +431,9 @@ async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
 def _remote_brokers(target: Target) -> list[_Broker]:
     """Return the brokers that a remote cluster reports to Kafka clients, sorted by id."""
     admin = target.admin()
-    cluster = result_of(admin.describe_cluster(request_timeout=TIMEOUT_S))
+    cluster = read_brokers(admin)
     led_partitions: Counter[int] = Counter()
-    for topic in admin.list_topics(timeout=TIMEOUT_S).topics.values():
+    for topic in all_topics(admin).values():
         led_partitions.update(partition.leader for partition in topic.partitions.values())
     columns = ("BROKER", "ADDRESS", "RACK", "LEADS", "CONTROLLER")
     remote_brokers = []

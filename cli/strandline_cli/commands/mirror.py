@@ -33,11 +33,11 @@ import click
 
 from strandline_cli.client.connection import Target
 from strandline_cli.client.options import Command, cluster_options, target_of
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import report, rules
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, problem_of

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 import click
 
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.pod import MirrorPod

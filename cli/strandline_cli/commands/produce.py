@@ -35,10 +35,10 @@ import click
 from strandline_cli.client.admin.expiry import TopicExpiry
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.denials import advice, needs
-from strandline_cli.client.lookups import no_topic
+from strandline_cli.client.lookups import all_topics, describe_with_permissions, no_topic
 from strandline_cli.client.name_arguments import topic_argument
 from strandline_cli.client.options import Option, cluster_options
-from strandline_cli.client.results import explain, is_error, result_of
+from strandline_cli.client.results import explain
 from strandline_cli.commands.produce_input import (
     BINARY,
     MAX_RECORD_BYTES,
@@ -197,7 +197,7 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
     _check_topic(producer, topic)
     if description is None:
         _print_creation_notice(admin, topic)
-    _check_permission(topic, description or _describe(admin, topic))
+    _check_permission(topic, description or describe_with_permissions(admin, topic))
     return producer
 
 
@@ -272,26 +272,11 @@ def _explain_extra_argument(topic: str, word: str) -> str:
     return f"records come from standard input: echo {shlex.quote(word)} | strandline produce {topic}"
 
 
-def _describe(admin: AdminClient, topic: str) -> Any:
-    """Return the TopicDescription with the user's permissions, or None for an unknown topic. Raises ClickException."""
-    from confluent_kafka import KafkaError, TopicCollection
-
-    future = admin.describe_topics(
-        TopicCollection([topic]), include_authorized_operations=True, request_timeout=TIMEOUT_S
-    )[topic]
-    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
-        return None
-    try:
-        return result_of(future)
-    except click.ClickException as error:
-        raise type(error)(f"topic {topic}: {error.message}") from None
-
-
 def _print_creation_notice(admin: AdminClient, topic: str) -> None:
     """Tell the user that the topic was created, and name a similar topic in case the name was a typing error."""
     from strandline_cluster.validation.schema import did_you_mean
 
-    others = admin.list_topics(timeout=TIMEOUT_S).topics.keys() - {topic}
+    others = all_topics(admin).keys() - {topic}
     click.echo(printable(f"created topic {topic}{did_you_mean(topic, others)}"), err=True)
 
 
@@ -385,7 +370,7 @@ class _Writer:
         `names` are file names, where "-" is standard input. Sending stops at the first record that cannot be parsed or
         written. The records that were sent before it are still awaited, and then a ClickException describes the result.
         """
-        description = _describe(self._admin, self._topic)
+        description = describe_with_permissions(self._admin, self._topic)
         if description:
             self._producer = _connect(self._target, self._admin, self._topic, description)
         else:

@@ -25,14 +25,14 @@ from typing import Final
 
 import click
 
-from strandline_cli.client import settings as client_settings
 from strandline_cli.client.connection import Target
 from strandline_cli.client.options import cluster_options, target_of
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.table_resource import serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import settings as client_settings
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.output import printable, warn
 from strandline_cli.table.access import Access
 from strandline_cli.table.extra import require_iceberg

@@ -32,7 +32,7 @@ import click
 from strandline_cli.commands import tier_flush, tier_restore
 from strandline_cli.commands.tier_as_of import as_of_option, history_findings, opened_as_of
 from strandline_cli.commands.tier_bootstrap import bootstrap
-from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
+from strandline_cli.commands.tier_bucket import bucket_options, encryption_options
 from strandline_cli.commands.tier_inventory import cluster_findings
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
@@ -44,6 +44,7 @@ from strandline_cli.output import (
     print_json,
     print_object,
 )
+from strandline_cli.store.bucket import BucketChoice, opened
 from strandline_cli.store.summary import time_of
 from strandline_cluster.validation.quantity import size
 

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
+from strandline_cli.commands.tier_bucket import bucket_options, encryption_options
+from strandline_cli.store.bucket import BucketChoice, opened
 
 if TYPE_CHECKING:
     from strandline_cluster.store import ClusterStore

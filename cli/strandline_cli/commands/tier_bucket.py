@@ -1,11 +1,8 @@
-"""Lets a command name a bucket with options, and open it.
+"""Lets a command name a bucket with options.
 
 The commands of `strandline tier` and `strandline export` access the tiered storage bucket without a broker, so they
-need its location and credentials themselves. A command of `tier` uses this module in two steps:
-
-1. The decorator `bucket_options` adds the options, and passes their values as one `BucketChoice`. A command that writes
-   objects also has `encryption_options`.
-2. `async with opened(choice) as store` connects to the bucket, and turns its errors into messages for the user.
+need its location and credentials themselves. The decorator `bucket_options` adds the options, and passes their values as
+one `BucketChoice`. A command that writes objects also has `encryption_options`.
 
 The options default to the environment variables of a broker, so the commands need no options in a broker's pod. Without
 any bucket, they use that of the local cluster in --data-dir.
@@ -13,23 +10,18 @@ any bucket, they use that of the local cluster in --data-dir.
 
 from __future__ import annotations
 
-import contextlib
 import functools
-from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from strandline_cli.dev.bucket import given_bucket, recorded_bucket
-from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
-from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_cli.store.bucket import BucketChoice
+from strandline_cli.store.layout import DEFAULT_DATA_DIR
 from strandline_tiered.stores.bucket_url import URL_FORMS
 from strandline_tiered.stores.encryption import ENCRYPTION_TYPES, Encryption
-
-if TYPE_CHECKING:
-    from strandline_tiered.stores.object_store import ObjectStore
 
 Command = Callable[..., Any]
 ACCESS_OPTIONS = (
@@ -63,37 +55,6 @@ ACCESS_OPTIONS = (
     ),
 )
 """The options that say how to reach a bucket, in the reverse order of `--help`."""
-
-
-@dataclass(frozen=True, slots=True)
-class BucketChoice:
-    """The bucket that the user has chosen and how to reach it, with one field for each option."""
-
-    bucket: str | None
-    """A directory or a URL. None selects the bucket of the local cluster in `data_dir`."""
-    endpoint_url: str | None
-    """The bucket's server, or None for the provider's public cloud."""
-    region: str | None
-    data_dir: Path
-    path_style: str = "auto"
-    """Whether the bucket's name goes into the path of a URL instead of its host: "true", "false" or "auto"."""
-    ca_file: str | None = None
-    credentials_directory: str | None = None
-    encryption: Encryption | None = None
-    """The server-side encryption of new objects, or None for the default of the bucket."""
-
-    @property
-    def location(self) -> BucketLocation:
-        """The chosen bucket. Raises ClickException."""
-        return given_bucket(self.bucket, self.endpoint_url) or self._location_of_data_dir()
-
-    def _location_of_data_dir(self) -> BucketLocation:
-        """Return the bucket that the data directory has recorded, or else the default bucket inside that directory."""
-        layout = DataDir(self.data_dir)
-        try:
-            return recorded_bucket(layout) or BucketLocation.of(str(layout.bucket_dir))
-        except LayoutError as error:
-            raise click.ClickException(str(error)) from error
 
 
 def bucket_options(command: Command) -> Command:
@@ -167,43 +128,3 @@ def encryption_options(command: Command) -> Command:
         return command(choice=replace(choice, encryption=encryption), **others)
 
     return wrapped
-
-
-@contextlib.asynccontextmanager
-async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
-    """Yield the bucket's object store, and close it afterwards.
-
-    Raises ClickException if the bucket is missing. If a request inside the block is rejected or cannot reach the
-    bucket, that error also becomes a ClickException, so the commands need not handle it.
-    """
-    from strandline_tiered.stores.object_store import Rejected, Unavailable
-    from strandline_tiered.stores.open_store import open_bucket
-
-    location = choice.location
-    if location.directory is not None and not _is_directory(location.name):
-        raise click.ClickException(f"there is no bucket in {location}; name one with --bucket")
-    try:
-        bucket = open_bucket(
-            location.name,
-            endpoint_url=location.endpoint_url,
-            region=choice.region,
-            # "auto" becomes None, which leaves the choice to the store.
-            path_style={"true": True, "false": False}.get(choice.path_style),
-            ca_file=choice.ca_file,
-            credentials_directory=choice.credentials_directory,
-            encryption=choice.encryption,
-        )
-    except ValueError as error:
-        raise click.UsageError(str(error)) from error
-    try:
-        yield bucket.store
-    except Rejected as error:
-        raise click.ClickException(f"the bucket {bucket.name} rejected the request: {error}") from error
-    except Unavailable as error:
-        raise click.ClickException(f"the bucket {bucket.name} is unreachable: {error}") from error
-    finally:
-        await bucket.store.close()
-
-
-def _is_directory(name: str) -> bool:
-    return Path(name).is_dir()

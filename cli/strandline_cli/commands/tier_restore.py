@@ -33,8 +33,6 @@ from uuid import UUID, uuid4
 
 import click
 
-from strandline_cli.commands.tier_bucket import BucketChoice, opened
-from strandline_cli.dev.bucket import record_bucket
 from strandline_cli.output import plural
 from strandline_cli.restore.as_of import Past
 from strandline_cli.restore.copy import Copy
@@ -47,6 +45,7 @@ from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import Report
 from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError, find_by_id, source_of
 from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
+from strandline_cli.store.bucket import BucketChoice, opened, record_bucket
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cluster.internal_topics import INTERNAL_TOPICS

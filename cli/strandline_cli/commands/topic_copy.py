@@ -23,19 +23,19 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from strandline_cli.client import settings as client_settings
 from strandline_cli.client.completion import names_of
 from strandline_cli.client.connection import Target
 from strandline_cli.client.name_arguments import check_name
 from strandline_cli.client.options import cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
+from strandline_cli.kafka import settings as client_settings
 from strandline_cli.output import plural, print_table, printable, warn
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.retention_text import retention_notes
 from strandline_cli.text import note
 
 if TYPE_CHECKING:
-    from strandline_cli.client.protocol.endpoint import Endpoint
+    from strandline_cli.kafka.endpoint import Endpoint
     from strandline_cli.mirror.status import MirrorStatus
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
@@ -97,7 +97,7 @@ def copy(
 
     from strandline_broker.seams.clock import SystemClock
     from strandline_broker.seams.local_network import LocalNetwork
-    from strandline_cli.client.protocol.endpoint import Endpoint
+    from strandline_cli.kafka.endpoint import Endpoint
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
     source, name = source.removeprefix("topic/"), name.removeprefix("topic/")
@@ -130,7 +130,7 @@ def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
     `server` takes precedence over bootstrap.servers in the file `properties`. No setting of the target cluster applies,
     so its credentials are never sent to the source. Raises ClickException.
     """
-    from strandline_cli.client.protocol.endpoint import Endpoint
+    from strandline_cli.kafka.endpoint import Endpoint
 
     settings, optional = client_settings.load(properties)
     if server is None:

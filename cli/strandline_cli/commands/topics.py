@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_cli.client.admin import topic_changes
 from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents, read_contents
 from strandline_cli.client.admin.topics import (
     PartitionInfo,
@@ -33,22 +34,17 @@ from strandline_cli.client.admin.topics import (
     describe_partitions,
     describe_settings,
 )
-from strandline_cli.client.config_options import (
-    config_option,
-    incremental_changes,
-    parse_assignments,
-    parse_changes,
-    unset_option,
-)
+from strandline_cli.client.config_options import config_option, parse_assignments, parse_changes, unset_option
 from strandline_cli.client.connection import Target
-from strandline_cli.client.denials import needs, user_of
-from strandline_cli.client.lookups import find_topic, no_topic, permitted_topics
+from strandline_cli.client.denials import needs
+from strandline_cli.client.lookups import all_topics, find_topic
 from strandline_cli.client.name_arguments import names_argument
 from strandline_cli.client.options import Option, cluster_options
-from strandline_cli.client.results import NoResponseError, UnknownTopicError, is_error, result_of
+from strandline_cli.client.results import NoResponseError, UnknownTopicError, result_of
 from strandline_cli.commands import topic_contents, topic_copy
 from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes, preview_deletion
 from strandline_cli.commands.words import Commands
+from strandline_cli.kafka.settings import user_of
 from strandline_cli.output import (
     NAME,
     WIDE,
@@ -69,7 +65,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from pathlib import Path
 
-    from confluent_kafka.admin import AdminClient, ConfigEntry, TopicMetadata  # type: ignore[attr-defined]
+    from confluent_kafka.admin import AdminClient, TopicMetadata  # type: ignore[attr-defined]
 
     from strandline_cli.commands.inspect import Description
     from strandline_cluster.model import Object, PartitionSet
@@ -471,7 +467,7 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
     admin = target.admin()
-    selected_names = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
+    selected_names = names or sorted(all_topics(admin).keys() - INTERNAL_TOPICS)
     descriptions = [_read_description(admin, name) for name in selected_names]
     if descriptions and output != NAME:
         report = read_contents(target, {topic.name: topic.online_partitions for topic in descriptions}, admin)
@@ -517,8 +513,6 @@ def _read_description(admin: AdminClient, name: str) -> _RemoteDescription:
 # librdkafka cannot send larger numbers. The cluster may have lower limits.
 _PARTITION_COUNT = click.IntRange(1, 100_000)
 _REPLICA_COUNT = click.IntRange(1, 10_000)
-# In CreateTopics, this count selects the cluster's default.
-_CLUSTER_DEFAULT = -1
 _config_option = config_option("Topic setting, such as retention.ms=7d.")
 
 
@@ -546,20 +540,11 @@ def create(
     target: Target,
 ) -> None:
     """Create topics."""
-    from confluent_kafka.admin import NewTopic  # type: ignore[attr-defined]
-
     config = parse_assignments(assignments)
-    new_topics = [
-        NewTopic(
-            name,
-            num_partitions=partitions or _CLUSTER_DEFAULT,
-            replication_factor=replicas or _CLUSTER_DEFAULT,
-            config=config,
-        )
-        for name in names
-    ]
     target.warn_about_deleted(names)
-    _report_results("created", target.admin().create_topics(new_topics, request_timeout=30))
+    _report_results(
+        "created", topic_changes.create_topics(target.admin(), names, partitions, replicas, config)
+    )
 
 
 @topics.command()
@@ -586,11 +571,8 @@ def alter(
 
     A change that deletes records reports how many, and prompts on a terminal.
     """
-    from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
-
     new_settings = parse_changes(assignments, unset)
-    config_entries = incremental_changes(new_settings)
-    if not config_entries and not partitions:
+    if not new_settings and not partitions:
         raise click.UsageError(
             f"no change given; for example: strandline topics alter {names[0]} --config retention.ms=7d"
         )
@@ -601,33 +583,26 @@ def alter(
         if partitions:
             find_topic(admin, name)
         else:
-            _check_configurable(admin, name)
-    new_partitions = [NewPartitions(name, partitions) for name in names] if partitions else []
-    resources = [
-        ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=config_entries) for name in names
-    ]
-
-    def configure(*, validate_only: bool) -> dict[str, Future[Any]]:
-        futures = admin.incremental_alter_configs(resources, request_timeout=30, validate_only=validate_only)
-        return {resource.name: future for resource, future in futures.items()}
-
+            topic_changes.check_configurable(admin, name)
     # Everything is validated first, so that a rejected command changes nothing.
-    if new_partitions:
-        _report_results(None, admin.create_partitions(new_partitions, request_timeout=30, validate_only=True))
-    if config_entries:
-        _report_results(None, configure(validate_only=True))
-    topic_changes = [
-        _read_change(admin, name, new_settings, adds_partitions=bool(new_partitions)) for name in names
+    if partitions:
+        _report_results(None, topic_changes.add_partitions(admin, names, partitions, validate_only=True))
+    if new_settings:
+        _report_results(None, topic_changes.configure(admin, names, new_settings, validate_only=True))
+    changes = [
+        topic_changes.read_change(admin, name, new_settings, adds_partitions=bool(partitions))
+        for name in names
     ]
-    _warn_about_changes(target, topic_changes)
-    losses = preview_changes(target, topic_changes)
+    _warn_about_changes(target, changes)
+    losses = preview_changes(target, changes)
     confirm_losses(losses, "Apply this change?", yes=yes or dry_run)
     suffix = " (dry run)" if dry_run else ""
-    if config_entries:
-        _report_results(f"configured{suffix}", configure(validate_only=dry_run))
-    if new_partitions:
-        futures = admin.create_partitions(new_partitions, request_timeout=30, validate_only=dry_run)
-        _report_results(f"has {plural(partitions or 0, 'partition')}{suffix}", futures)
+    if new_settings:
+        futures = topic_changes.configure(admin, names, new_settings, validate_only=dry_run)
+        _report_results(f"configured{suffix}", futures)
+    if partitions:
+        futures = topic_changes.add_partitions(admin, names, partitions, validate_only=dry_run)
+        _report_results(f"has {plural(partitions, 'partition')}{suffix}", futures)
 
 
 def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
@@ -644,62 +619,6 @@ def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
             continue
         if warning := manifest_warning(change.topic, owner.meta.annotations):
             warn(warning)
-
-
-def _check_configurable(admin: AdminClient, name: str) -> None:
-    """Raise ClickException if the topic does not exist.
-
-    `find_topic` would need the permission Describe, which a user with AlterConfigs may lack. AlterConfigs does include
-    DescribeConfigs, so this function requests the topic's settings instead.
-    """
-    from confluent_kafka import KafkaError
-    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
-
-    resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    future = admin.describe_configs([resource], request_timeout=30)[resource]
-    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
-        raise no_topic(admin, name)
-
-
-def _read_change(
-    admin: AdminClient, name: str, new_settings: Mapping[str, str | None], *, adds_partitions: bool
-) -> TopicChange:
-    """Return a topic's settings before and after a change, from which the caller predicts the loss of records.
-
-    A value of None in `new_settings` removes the topic's own value, so that the inherited value applies afterwards.
-    """
-    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
-
-    from strandline_cluster.topic_config import usable
-
-    # A user who only adds partitions may lack the permission DescribeConfigs. The command must still work, so it
-    # continues without the settings. A user who may change settings may always read them.
-    if not new_settings and not permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
-        return TopicChange(name, {}, {}, adds_partitions)
-    resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    entries = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
-    before = {key: entry.value for key, entry in entries.items() if entry.value is not None}
-    after = {key: value for key, value in {**before, **new_settings}.items() if value is not None}
-    for key in entries.keys() - after.keys():
-        if inherited := _inherited_value(entries[key]):
-            after[key] = inherited
-    return TopicChange(name, usable(before, tiering=True), usable(after, tiering=True), adds_partitions)
-
-
-def _inherited_value(setting: ConfigEntry) -> str | None:
-    """Return the value that applies if the topic does not set its own, or None if there is none.
-
-    Kafka reports a setting with its *synonyms*: the values from the topic, the broker and the defaults, in order of
-    precedence. The first one that does not come from the topic is the inherited value.
-    """
-    from confluent_kafka.admin import ConfigSource  # type: ignore[attr-defined]
-
-    # librdkafka reports the source as a number, although its type hints name the enum.
-    own_source: object = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
-    for synonym in setting.synonyms.values():
-        if synonym.source != own_source and synonym.value:
-            return str(synonym.value)
-    return None
 
 
 @topics.command()
@@ -780,7 +699,7 @@ def _delete_topics(
             click.echo(f"topic/{name} deleted (dry run)")
         return
     confirm_losses(losses, f"Delete {plural(len(names), 'topic')}?", yes=yes)
-    _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
+    _report_results("deleted", topic_changes.delete_topics(admin, names))
 
 
 @topics.command()

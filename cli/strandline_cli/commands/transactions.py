@@ -29,9 +29,9 @@ from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.admin.transactions import OpenWrite, Transaction
 from strandline_cli.client.completion import names_of
-from strandline_cli.client.connection import TIMEOUT_S, Target
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
-from strandline_cli.client.lookups import find_topic
+from strandline_cli.client.lookups import all_topics, find_topic
 from strandline_cli.client.name_arguments import check_name
 from strandline_cli.client.options import cluster_options
 from strandline_cli.client.positions import Partition, list_offsets
@@ -171,7 +171,7 @@ def _read_partitions(admin: AdminClient, only_topic: str | None) -> _SearchedPar
     if only_topic is not None:
         find_topic(admin, only_topic)
     online, offline = [], []
-    for topic, metadata in admin.list_topics(timeout=TIMEOUT_S).topics.items():
+    for topic, metadata in all_topics(admin).items():
         if only_topic is not None and topic != only_topic:
             continue
         for index, partition in metadata.partitions.items():

@@ -11,88 +11,25 @@ file `bucket.json`, and `choose_bucket` takes the first of these that exists:
 
 The second or third of these is the *known* bucket. If the cluster has partitions and the choice differs from the known
 bucket, the new location is first checked for this cluster's data. --force-bucket skips that check.
-
-A bucket inside the data directory is recorded by its relative path, so that the data directory can be moved or copied.
 """
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_cli.store.bucket import record_bucket, recorded_bucket
 from strandline_cli.store.layout import DataDir, LayoutError
 from strandline_cluster.bucket_spec import url_of
 from strandline_tiered.stores.bucket_location import BucketLocation
-from strandline_tiered.stores.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
-from strandline_tiered.stores.file_sync import sync_file
 
 if TYPE_CHECKING:
     from strandline_cli.dev.processes import Stored
 
 _FORCE_HINT = "--force-bucket starts anyway, without the records that are only in the former bucket"
-
-
-def given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
-    """Return the bucket that `--bucket` and `--endpoint-url` name, if any. Raises UsageError."""
-    if bucket is not None and is_bucket_url(bucket):
-        try:
-            BucketUrl.parse(bucket)
-        except ValueError as error:
-            raise click.UsageError(f"--bucket {error}") from error
-    elif endpoint_url is not None:
-        raise click.UsageError(f"--endpoint-url needs --bucket {URL_FORMS}")
-    if bucket is None:
-        return None
-    return BucketLocation.of(bucket, endpoint_url)
-
-
-def recorded_bucket(layout: DataDir) -> BucketLocation | None:
-    """Return the bucket that a data directory has recorded. Raises LayoutError."""
-    try:
-        record = json.loads(layout.bucket_file.read_bytes())
-        if "directory" in record:
-            return BucketLocation.of(str(layout.path / record["directory"]))
-        return BucketLocation.of(record["bucket"], record.get("endpointUrl"))
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        raise LayoutError(
-            f"{layout.bucket_file} cannot be read: {error}; remove that file, and name the bucket with --bucket"
-        ) from error
-
-
-def record_bucket(layout: DataDir, location: BucketLocation) -> None:
-    """Record the bucket durably. The data directory must be locked. Raises LayoutError."""
-    record: dict[str, str | None] = {"bucket": location.bucket, "endpointUrl": location.endpoint_url}
-    temporary = layout.bucket_file.with_suffix(".tmp")
-    try:
-        if (directory := location.directory) is not None:
-            directory.mkdir(parents=True, exist_ok=True)
-            record = {"directory": str(_relative_to(layout, directory))}
-        with temporary.open("w", encoding="utf-8") as file:
-            file.write(f"{json.dumps(record)}\n")
-            file.flush()
-            sync_file(file.fileno())
-        temporary.replace(layout.bucket_file)
-    except OSError as error:
-        raise LayoutError(
-            f"{error.filename or layout.bucket_file} cannot be written: {error.strerror}"
-        ) from error
-
-
-def _relative_to(layout: DataDir, directory: Path) -> Path:
-    """Return `directory` relative to the data directory if it is inside, and otherwise unchanged."""
-    as_given = (layout.path, directory)
-    without_links = (layout.path.resolve(), directory.resolve())
-    for root, path in (as_given, without_links):
-        if path.is_relative_to(root):
-            return path.relative_to(root)
-    return directory
 
 
 def choose_bucket(

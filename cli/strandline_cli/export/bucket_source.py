@@ -21,11 +21,12 @@ from uuid import UUID
 from strandline_broker.errors import DecodeError
 from strandline_broker.replica.remote import RemoteError, RemoteUnavailable
 from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, Extent, MissingRecordsError
 from strandline_cli.errors import CommandError
 from strandline_cli.export.bucket_topics import choose_cluster, choose_topic
-from strandline_cli.export.model import (
+from strandline_cli.kafka.model import Extent
+from strandline_cli.reading import gaps
+from strandline_cli.reading.gaps import Cause, MissingRecordsError
+from strandline_cli.reading.source import (
     NEXT_STEPS,
     Abort,
     PartitionState,

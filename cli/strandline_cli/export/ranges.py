@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, MissingRecordsError
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.client.positions import Kind, Position, reject_time
 from strandline_cli.errors import CommandError
-from strandline_cli.export.model import Snapshot, Source
 from strandline_cli.export.rows import to_chunks
+from strandline_cli.reading import gaps
+from strandline_cli.reading.gaps import Cause, MissingRecordsError
+from strandline_cli.reading.source import Snapshot, Source
 
 _MIN_WINDOW: Final = 16
 

@@ -19,9 +19,9 @@ import pyarrow.compute as pc
 
 from strandline_cli.errors import CommandError
 from strandline_cli.export import background, rows
-from strandline_cli.export.model import OpenSource
 from strandline_cli.export.ranges import Plan, Selection, make_plan
 from strandline_cli.export.rows import Chunk
+from strandline_cli.reading.source import OpenSource
 from strandline_cli.schemas.columns import ColumnDecoder, DecodedColumn
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.registry import Registry

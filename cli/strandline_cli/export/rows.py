@@ -18,16 +18,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.wire.batch import (
-    HEADER_SIZE,
-    NO_PRODUCER_ID,
-    NO_TIMESTAMP,
-)
+from strandline_broker.wire.batch import HEADER_SIZE, NO_PRODUCER_ID, NO_TIMESTAMP
 from strandline_broker.wire.compression import decompress
 from strandline_broker.wire.scanner import RecordIndex, Scanner
-from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
-from strandline_cli.export.committed import committed_batches, end_of_damage
-from strandline_cli.export.model import Slice
+from strandline_cli.reading.committed import committed_batches, end_of_damage
+from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError
+from strandline_cli.reading.source import Slice
 
 CHUNK_BYTES: Final = 16 << 20
 """A chunk ends with the record that brings it to this size, after decompression."""

@@ -5,7 +5,7 @@ here builds a request, sends it to the given `Cluster`, and turns the response i
 topic name with a partition number. Functions for many topics return an error for each failed topic instead of raising
 it, so that one topic cannot block the others.
 
-The copier also imports the requests of `client.protocol.reads` from here.
+The copier also imports the requests of `kafka.reads` from here.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from typing import Any, Final, NamedTuple, TypeVar
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.reads import EARLIEST as EARLIEST
-from strandline_cli.client.protocol.reads import LATEST as LATEST
-from strandline_cli.client.protocol.reads import MAX_OFFSET as MAX_OFFSET
-from strandline_cli.client.protocol.reads import Position as Position
-from strandline_cli.client.protocol.reads import by_leader as by_leader
-from strandline_cli.client.protocol.reads import fetch as fetch
-from strandline_cli.client.protocol.reads import list_extents as list_extents
-from strandline_cli.client.protocol.reads import list_offset as list_offset
-from strandline_cli.client.protocol.reads import list_offsets as list_offsets
-from strandline_cli.client.protocol.reads import list_ranges as list_ranges
-from strandline_cli.client.protocol.reads import result_of as result_of
-from strandline_cli.client.protocol.reads import rows_of as rows_of
-from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo, by_topic
+from strandline_cli.kafka.model import EpochEnd, Key, Setting
+from strandline_cli.kafka.reads import EARLIEST as EARLIEST
+from strandline_cli.kafka.reads import LATEST as LATEST
+from strandline_cli.kafka.reads import MAX_OFFSET as MAX_OFFSET
+from strandline_cli.kafka.reads import Position as Position
+from strandline_cli.kafka.reads import by_leader as by_leader
+from strandline_cli.kafka.reads import fetch as fetch
+from strandline_cli.kafka.reads import list_extents as list_extents
+from strandline_cli.kafka.reads import list_offset as list_offset
+from strandline_cli.kafka.reads import list_offsets as list_offsets
+from strandline_cli.kafka.reads import list_ranges as list_ranges
+from strandline_cli.kafka.reads import result_of as result_of
+from strandline_cli.kafka.reads import rows_of as rows_of
+from strandline_cli.mirror.cluster import Cluster, TopicInfo, by_topic
 from strandline_cli.mirror.errors import RequestError, check, error_of
-from strandline_cli.mirror.rules import EpochEnd, Setting
 from strandline_cluster.mirroring import MIRROR_PROMOTED
 
 T = TypeVar("T")

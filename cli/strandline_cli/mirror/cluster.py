@@ -13,13 +13,13 @@ from typing import Any, Final, TypeVar
 
 from strandline_broker.wire import append_mirrored
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Address
-from strandline_cli.client.protocol.router import TIMEOUT_S, obey_throttle
-from strandline_cli.client.protocol.router import Key as Key
-from strandline_cli.client.protocol.router import by_topic as by_topic
-from strandline_cli.client.protocol.topic_router import TopicInfo as TopicInfo
-from strandline_cli.client.protocol.topic_router import TopicRouter
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Address
+from strandline_cli.kafka.model import Key as Key
+from strandline_cli.kafka.router import TIMEOUT_S, obey_throttle
+from strandline_cli.kafka.router import by_topic as by_topic
+from strandline_cli.kafka.topic_router import TopicInfo as TopicInfo
+from strandline_cli.kafka.topic_router import TopicRouter
 from strandline_cli.mirror.errors import RequestError, Side, check
 
 T = TypeVar("T")

@@ -18,9 +18,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from strandline_cli.kafka.model import Key
 from strandline_cli.mirror import calls, differences, older_sources, rules
 from strandline_cli.mirror.acls import read_acls
-from strandline_cli.mirror.cluster import Key
 from strandline_cli.mirror.errors import RequestError, problem_of
 from strandline_cli.mirror.groups import BothOffsets, Groups
 from strandline_cli.mirror.resume import resume

@@ -25,8 +25,8 @@ from typing import Final
 from strandline_broker.seams.clock import Clock, SystemClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.network import Network
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import calls, comparison, offsets, progress
 from strandline_cli.mirror.acls import Acls
 from strandline_cli.mirror.cluster import CLIENT_ID, Cluster

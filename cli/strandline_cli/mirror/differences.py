@@ -13,11 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, Extent
+from strandline_cli.kafka.model import Extent, Setting
 from strandline_cli.mirror import rules
 from strandline_cli.mirror.acls import BothAcls
 from strandline_cli.mirror.calls import Committed
+from strandline_cli.reading import gaps
+from strandline_cli.reading.gaps import Cause
 from strandline_cluster.acl import NO_PRINCIPAL, AclRule
 
 
@@ -79,9 +80,9 @@ def of_records(name: str, logs: Logs, *, final: bool, is_copying: bool) -> Itera
 
 def of_settings(
     topic: str,
-    source: Mapping[str, rules.Setting],
+    source: Mapping[str, Setting],
     wanted: Mapping[str, str],
-    target: Mapping[str, rules.Setting],
+    target: Mapping[str, Setting],
 ) -> Iterator[str]:
     """Describe the settings that differ, if they are always copied or if either topic sets them."""
     explicit = {name for name, setting in (*source.items(), *target.items()) if setting.is_explicit}

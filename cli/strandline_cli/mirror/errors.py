@@ -11,10 +11,10 @@ from enum import StrEnum
 from typing import Final
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS
-from strandline_cli.client.protocol.errors import RequestError as RequestError
-from strandline_cli.client.protocol.errors import check as check
-from strandline_cli.client.protocol.errors import error_of as error_of
+from strandline_cli.kafka.errors import TEMPORARY_ERRORS
+from strandline_cli.kafka.errors import RequestError as RequestError
+from strandline_cli.kafka.errors import check as check
+from strandline_cli.kafka.errors import error_of as error_of
 from strandline_cli.mirror.status import Problem, Reason
 
 _DENIED: Final = frozenset(

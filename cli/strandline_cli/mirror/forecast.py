@@ -17,8 +17,8 @@ from typing import Final
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import mirrored
 from strandline_broker.log.config import LogConfig
+from strandline_cli.kafka.model import Key
 from strandline_cli.mirror import calls, older_sources, rules
-from strandline_cli.mirror.cluster import Key
 from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.resume import resume

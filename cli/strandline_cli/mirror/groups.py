@@ -18,9 +18,10 @@ from typing import Any, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.model import Key
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.calls import Committed
-from strandline_cli.mirror.cluster import Cluster, Key, by_topic
+from strandline_cli.mirror.cluster import Cluster, by_topic
 from strandline_cli.mirror.errors import RequestError, check, problem_of
 from strandline_cli.mirror.spec import Selector, selects
 from strandline_cli.mirror.state import Mirror, Partition, Topic

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from strandline_cli.mirror.rules import Setting
+from strandline_cli.kafka.model import Setting
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.topic_config import LONG_MAX
 

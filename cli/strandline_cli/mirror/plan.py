@@ -15,20 +15,16 @@ from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.model import Key
 from strandline_cli.mirror import calls, differences, forecast, offsets, rules
 from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, check_rules, read_acls
-from strandline_cli.mirror.cluster import Cluster, Key
+from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, check, problem_of
 from strandline_cli.mirror.state import Mirror, Topic
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.acl import AclRule, Operation, Permission
-from strandline_cluster.mirroring import (
-    CUT_OVER_GROUP,
-    MIRROR_SOURCE,
-    PROMOTIONS_GROUP,
-    checkpoint_group,
-)
+from strandline_cluster.mirroring import CUT_OVER_GROUP, MIRROR_SOURCE, PROMOTIONS_GROUP, checkpoint_group
 
 # The copier reads records and settings in both clusters. In the target, it also appends records (Write), deletes old
 # records (Delete), adds partitions (Alter) and changes settings (AlterConfigs).

@@ -15,14 +15,14 @@ from typing import Final
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire import batch
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import TopicInfo
 from strandline_cli.mirror.errors import RequestError, Side, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, logger
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.reading import gaps
+from strandline_cli.reading.gaps import Cause
 
 _IDLE_RETRY_S: Final = 1
 """When to look again at a partition that has no source topic, or whose topic copy is complete."""

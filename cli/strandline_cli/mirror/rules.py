@@ -36,6 +36,7 @@ from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
 from strandline_broker.wire.primitives import Buffer
+from strandline_cli.kafka.model import EpochEnd, Setting
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
@@ -81,14 +82,6 @@ _ALWAYS_COPIED: Final = (
 )
 # Storage and replication are the target cluster's choice.
 _NEVER_COPIED: Final = ("mirror.", "remote.", "local.", "leader.", "follower.", "min.insync.", "unclean.")
-
-
-class Setting(NamedTuple):
-    """The effective value of a topic setting."""
-
-    value: str
-    is_explicit: bool
-    """Whether the topic sets it, as opposed to a default."""
 
 
 def is_copied(name: str) -> bool:
@@ -355,13 +348,6 @@ def _identity(header: batch.BatchHeader) -> tuple[int, ...]:
     # The target's leader sets this bit in every copied producer id, so it is set on both sides for the comparison.
     producer = header.producer_id | MIRRORED_PRODUCER_BIT
     return header.base_offset, producer, header.producer_epoch, header.base_sequence, header.is_control
-
-
-class EpochEnd(NamedTuple):
-    """A leader epoch, and the offset after its last record. Both are -1 if the leader knows no such epoch."""
-
-    epoch: int
-    end_offset: int
 
 
 class Evidence(NamedTuple):

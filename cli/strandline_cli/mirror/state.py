@@ -26,9 +26,10 @@ from typing import Final, NamedTuple
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.append_mirrored import MirroredAppend
 from strandline_broker.wire.primitives import Buffer
+from strandline_cli.kafka.model import Key, Setting
 from strandline_cli.mirror import calls, checkpoint, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
-from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
+from strandline_cli.mirror.cluster import Cluster, TopicInfo
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group
@@ -264,9 +265,9 @@ class Topic:
     """The identity of the source's current topic of this name, as `<cluster id>/<topic id>`, or an empty string if
     there is none. It differs from `follows` if the source topic was created again.
     """
-    source_settings: Mapping[str, rules.Setting] | None = None
+    source_settings: Mapping[str, Setting] | None = None
     """The source topic's effective settings, or None until they are read."""
-    target_settings: Mapping[str, rules.Setting] | None = None
+    target_settings: Mapping[str, Setting] | None = None
     """The target topic's effective settings, or None until they are read."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """The settings that the target should have."""

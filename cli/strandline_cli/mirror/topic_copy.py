@@ -31,12 +31,12 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client import gaps
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, describe_lost_partitions, name_offsets
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
-from strandline_cli.client.protocol.topic_router import Leader
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.kafka.model import Setting
+from strandline_cli.kafka.topic_router import Leader
 from strandline_cli.mirror import calls, checkpoint, older_sources, rules
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
@@ -45,6 +45,7 @@ from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
+from strandline_cli.reading import gaps
 from strandline_cli.text import duration
 from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
@@ -381,7 +382,7 @@ class TopicCopier:
         plan = CopyPlan(ends, starts, bool(stored_ends), cut_ms if is_same_cut else None, {}, warnings)
         plan = await self._with_retention(plan, settings, oldest_ms)
         # Records that the source keeps out of the bucket must not get there through a copy.
-        if source_settings.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
+        if source_settings.get(_UPLOADS) == Setting("false", is_explicit=True):
             return plan._replace(settings={**plan.settings, _UPLOADS: "false"})
         return plan
 
@@ -527,7 +528,7 @@ class TopicCopier:
                 "older value; pass --allow-incomplete to copy what remains"
             )
 
-    def _may_compact_after_cut(self, plan: CopyPlan, settings: Mapping[str, rules.Setting]) -> bool:
+    def _may_compact_after_cut(self, plan: CopyPlan, settings: Mapping[str, Setting]) -> bool:
         """Return whether the source's settings let the cleaner replace a record below the cut with a later one."""
         is_compacted = "compact" in settings["cleanup.policy"].value
         # The cleaner does not read records that are younger than this lag, so none after the cut has replaced another.
@@ -535,9 +536,7 @@ class TopicCopier:
         is_protected = plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms
         return is_compacted and not is_protected
 
-    async def _describe_compaction_gap(
-        self, plan: CopyPlan, settings: Mapping[str, rules.Setting]
-    ) -> str | None:
+    async def _describe_compaction_gap(self, plan: CopyPlan, settings: Mapping[str, Setting]) -> str | None:
         """Describe the first gap below the cut that compaction may have left in a source with these settings."""
         source = self._request.source
         ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
@@ -604,10 +603,10 @@ class TopicCopier:
             )
         return batches
 
-    async def _source_settings(self) -> Mapping[str, rules.Setting]:
+    async def _source_settings(self) -> Mapping[str, Setting]:
         return older_sources.translate_settings(await _read_settings(self._source, self._request.source))
 
-    async def _copy_settings(self) -> Mapping[str, rules.Setting]:
+    async def _copy_settings(self) -> Mapping[str, Setting]:
         return await _read_settings(self._target, self._request.name)
 
     async def _list_offsets(self, timestamp: int) -> dict[int, Any]:
@@ -632,7 +631,7 @@ class TopicCopier:
         return rows_by_index
 
 
-async def _read_settings(cluster: Cluster, topic: str) -> dict[str, rules.Setting]:
+async def _read_settings(cluster: Cluster, topic: str) -> dict[str, Setting]:
     settings = (await calls.describe_settings(cluster, [topic]))[topic]
     if isinstance(settings, RequestError):
         raise settings

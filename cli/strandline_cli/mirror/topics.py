@@ -24,6 +24,7 @@ from typing import Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.model import Setting
 from strandline_cli.mirror import calls, older_sources, rules
 from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
 from strandline_cli.mirror.cluster import Cluster
@@ -56,7 +57,7 @@ class Topics:
         self._discovered_at = dict.fromkeys(Side, -math.inf)
         # Each topic's settings, or the error from reading them. The key is the topic's name and id, so that a topic which
         # is created again does not inherit the settings of its predecessor.
-        self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, rules.Setting] | RequestError]] = {
+        self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, Setting] | RequestError]] = {
             side: {} for side in Side
         }
         # When the target last rejected a change, by topic. The next attempt waits for `_RETRY_REJECTED_S`.
@@ -438,7 +439,7 @@ def _obsolete_settings(topic: Topic) -> list[str]:
     return [
         name
         for name, value in topic.removed_settings.items()
-        if target_settings.get(name) == rules.Setting(value, is_explicit=True)
+        if target_settings.get(name) == Setting(value, is_explicit=True)
     ]
 
 

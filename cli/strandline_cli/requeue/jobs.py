@@ -17,11 +17,11 @@ from typing import Final, NamedTuple
 from strandline_broker.errors import DecodeError
 from strandline_broker.share.letters import own_headers, topic_id_text
 from strandline_broker.wire.batch import BatchHeader, Record, iter_batches, iter_records
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, MissingRecordsError
 from strandline_cli.errors import CommandError
-from strandline_cli.export.committed import committed_batches
-from strandline_cli.export.model import Slice, Snapshot, Source
+from strandline_cli.reading import gaps
+from strandline_cli.reading.committed import committed_batches
+from strandline_cli.reading.gaps import Cause, MissingRecordsError
+from strandline_cli.reading.source import Slice, Snapshot, Source
 from strandline_cli.requeue.letters import Letter
 
 FETCH_BYTES: Final = 256 << 10

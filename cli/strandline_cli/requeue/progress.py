@@ -15,13 +15,13 @@ from __future__ import annotations
 import re
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.errors import RequestError
-from strandline_cli.export.model import Snapshot
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.calls import Committed
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import Side
+from strandline_cli.reading.source import Snapshot
 from strandline_cli.requeue.requests import failure, retry
 
 

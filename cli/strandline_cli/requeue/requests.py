@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from strandline_cli.client import denials
-from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError
 from strandline_cli.errors import CommandError
-from strandline_cli.export.protocol_source import Retries
+from strandline_cli.kafka.errors import TEMPORARY_ERRORS, RequestError
+from strandline_cli.reading.protocol_source import Retries
 
 T = TypeVar("T")
 

@@ -27,14 +27,14 @@ from strandline_broker.errors import DecodeError
 from strandline_broker.seams.clock import Clock
 from strandline_broker.share.letters import encoded_size
 from strandline_broker.wire.batch import NO_PRODUCER_ID, Record, iter_records
-from strandline_cli.client import gaps
-from strandline_cli.client.gaps import Cause, MissingRecordsError
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
-from strandline_cli.export.committed import committed_batches
-from strandline_cli.export.model import Slice, Snapshot
-from strandline_cli.export.protocol_source import ProtocolSource
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.reading import gaps
+from strandline_cli.reading.committed import committed_batches
+from strandline_cli.reading.gaps import Cause, MissingRecordsError
+from strandline_cli.reading.protocol_source import ProtocolSource
+from strandline_cli.reading.source import Slice, Snapshot
 from strandline_cli.requeue.jobs import FETCH_BYTES, JobGoneError, JobReader
 from strandline_cli.requeue.letters import Letter, MalformedLetterError, parse_letter
 from strandline_cli.requeue.progress import Progress, progress_group

@@ -15,10 +15,10 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import NEXT_OFFSET, Record, build_batch
 from strandline_broker.wire.compression import Compression
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.errors import RequestError, check
-from strandline_cli.client.protocol.topic_router import TopicRouter
-from strandline_cli.export.protocol_source import SIDE
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.errors import RequestError, check
+from strandline_cli.kafka.topic_router import TopicRouter
+from strandline_cli.reading.protocol_source import SIDE
 from strandline_cli.requeue.requests import failure, retry
 
 _VERSIONS: Final = {ApiKey.METADATA: range(8, 13), ApiKey.PRODUCE: range(7, 12)}

@@ -24,8 +24,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from strandline_cli.client import settings as client_settings
-from strandline_cli.client.protocol import security
+from strandline_cli.kafka import security
+from strandline_cli.kafka import settings as client_settings
 from strandline_cli.output import warn
 from strandline_cli.schemas.codec import Codec
 from strandline_cli.schemas.key_types import KEY_TYPES

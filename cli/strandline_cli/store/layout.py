@@ -90,7 +90,7 @@ class DataDir:
 
     @property
     def bucket_file(self) -> Path:
-        """The record of the cluster's bucket; see `dev.bucket`."""
+        """The record of the cluster's bucket; see `store.bucket`."""
         return self.path / "bucket.json"
 
     @property

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.endpoint import Endpoint
 
 
 @dataclass(frozen=True)

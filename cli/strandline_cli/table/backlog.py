@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from strandline_broker.wire.batch import iter_batches
-from strandline_cli.export.model import Slice
+from strandline_cli.reading.source import Slice
 from strandline_cli.table.checkpoint import BatchDigest, Position
 
 _FULL_BYTES: Final = 6 << 20

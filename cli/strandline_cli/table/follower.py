@@ -31,12 +31,12 @@ from typing import Any, Final
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.batch import iter_batches
-from strandline_cli.client.protocol import reads
-from strandline_cli.client.protocol.errors import RequestError, check
-from strandline_cli.export.intact import intact_batches
-from strandline_cli.export.model import Abort, Slice, covered_offsets
+from strandline_cli.kafka import reads
+from strandline_cli.kafka.errors import RequestError, check
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.reading.batches import intact_batches
+from strandline_cli.reading.source import Abort, Slice, covered_offsets
 from strandline_cli.table import history, losses
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position

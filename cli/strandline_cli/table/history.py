@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from strandline_broker.wire import batch
-from strandline_cli.client.protocol.router import Key
+from strandline_cli.kafka.model import Key
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import Checkpoint as MirrorCheckpoint
 from strandline_cli.mirror.cluster import Cluster

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from strandline_broker.wire.batch import NO_PRODUCER_ID, iter_batches
-from strandline_cli.client.gaps import Cause
-from strandline_cli.export.model import Slice
 from strandline_cli.mirror.rules import may_lack_tombstones
+from strandline_cli.reading.gaps import Cause
+from strandline_cli.reading.source import Slice
 from strandline_cli.table.checkpoint import Position
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model.table import AcceptedLoss, TableReason

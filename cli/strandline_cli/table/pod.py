@@ -25,9 +25,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from strandline_cli.client.protocol.endpoint import Endpoint
-from strandline_cli.client.settings import read_properties
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.kafka.settings import read_properties
 from strandline_cli.table.access import Access
 from strandline_cli.table.extra import require_iceberg
 from strandline_cli.table.resource_report import Reporter, report_without_writer

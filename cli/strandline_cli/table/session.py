@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from strandline_broker.seams.clock import Clock
-from strandline_cli.client.gaps import MissingRecordsError
 from strandline_cli.export.rows import convert_slices
+from strandline_cli.reading.gaps import MissingRecordsError
 from strandline_cli.table import data_files, expiry
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position, offsets_of

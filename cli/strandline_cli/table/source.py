@@ -19,8 +19,8 @@ from pyiceberg.table.snapshots import Snapshot
 from strandline_broker.errors import ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.local_network import LocalNetwork
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.errors import RequestError
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import Side

@@ -11,13 +11,14 @@ from tests.harness.in_process import eventually, run, until
 from tests.harness.mirrors import site
 
 from strandline_broker.wire.batch import Record, build_batch, iter_batches
-from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
 from strandline_cli.client.positions import Kind, Position
-from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.errors import CommandError
-from strandline_cli.export import bucket_source, protocol_source
+from strandline_cli.export import bucket_source
 from strandline_cli.export.ranges import Selection, make_plan
 from strandline_cli.export.rows import to_chunks
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.reading import protocol_source
+from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError
 
 TOPIC = "orders"
 FIRST_MS = 1_700_000_000_000

@@ -9,9 +9,9 @@ from tests.harness.mirrors import SPEC, pair
 
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import AppendMirroredRequest
-from strandline_cli.client.protocol import connections
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import connections
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import calls, offsets
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.state import Mirror

@@ -18,10 +18,10 @@ from tests.harness.txn.cluster import leader_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.topic_copy import copy_topic
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import calls, records
 from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.errors import Side

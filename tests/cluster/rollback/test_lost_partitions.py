@@ -12,8 +12,8 @@ from tests.harness.trio import TOPIC, ask
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (

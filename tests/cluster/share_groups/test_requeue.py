@@ -13,10 +13,10 @@ from tests.harness.trio import TOPIC
 
 from strandline_broker.share.letters import Header, LetterBuilder, SourceBatches
 from strandline_broker.wire.batch import Record, build_batch, iter_records
-from strandline_cli.client.gaps import Extent
 from strandline_cli.client.reset_command import ClusterOptions
 from strandline_cli.commands.group_requeue import _explain_incomplete
-from strandline_cli.export.protocol_source import ProtocolSource
+from strandline_cli.kafka.model import Extent
+from strandline_cli.reading.protocol_source import ProtocolSource
 from strandline_cli.requeue import run as requeue_run
 from strandline_cli.requeue.report import Outcome
 from strandline_cli.requeue.writer import JobWriter

@@ -16,8 +16,8 @@ from tests.simulation.seams import SimClock
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.cluster import Cluster, by_topic

@@ -19,7 +19,7 @@ from tests.simulation.node import PORT
 from tests.simulation.probes import Probes
 from tests.simulation.seams import SimClock
 
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.restore.runner import Platform, run_restore
 

@@ -8,20 +8,12 @@ from pathlib import Path
 import pytest
 from tests.harness.cluster.fake_api_server import NAMESPACE, FakeApiServer
 from tests.harness.operator.restorable_bucket import fill_bucket
-from tests.harness.tiered.bucket_support import (
-    OLD,
-)
+from tests.harness.tiered.bucket_support import OLD
 
-from strandline_cli.commands.tier_bucket import BucketChoice
 from strandline_cli.commands.tier_restore import RestoreOptions, in_kubernetes
 from strandline_cli.commands.tier_restore import restore as carry_out
-from strandline_cluster.model import (
-    CLUSTER,
-    CLUSTER_STATE,
-    PARTITION_SET,
-    PartitionSet,
-    new_object,
-)
+from strandline_cli.store.bucket import BucketChoice
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet, new_object
 from strandline_tiered.restore.plan import Choice
 
 

@@ -3,8 +3,8 @@
 import pytest
 from tests.harness.commands import invoke
 
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
 
 
 @pytest.mark.parametrize("servers", ["ada:secret@localhost:1", "localhost:1,ada:secret,secret@localhost"])

@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -192,6 +193,11 @@ def describe_groups(
     }
 
 
+def request_deletion(admin: AdminClient, names: Sequence[str]) -> Mapping[str, Future[None]]:
+    """Delete groups of any type, and return a future for each name."""
+    return admin.delete_consumer_groups(list(names), request_timeout=TIMEOUT_S)
+
+
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
     """Return the error for a group that does not exist. The message suggests a similar name from `known`."""
     from strandline_cluster.validation.schema import did_you_mean
@@ -214,7 +220,7 @@ def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
 
 def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partition]) -> None:
     """Delete a group's committed offsets in these partitions."""
-    from strandline_cli.client.protocol.router import by_topic
+    from strandline_cli.kafka.router import by_topic
 
     body = {"group_id": name, "topics": by_topic((partition, {}) for partition in partitions)}
     _, response = admin.send_to_coordinator(name, ApiKey.OFFSET_DELETE, body)

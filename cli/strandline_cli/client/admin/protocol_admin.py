@@ -1,6 +1,6 @@
 """Sends the admin requests that librdkafka lacks, such as those for share groups, quotas and transactions.
 
-Strandline's own Kafka client (`client.protocol`) can send these requests, but it is asynchronous and does not retry.
+Strandline's own Kafka client (`kafka`) can send these requests, but it is asynchronous and does not retry.
 Commands are ordinary blocking code. `ProtocolAdmin` connects the two: it runs the client on a private event loop for
 the duration of each call, retries temporary errors, and turns failures into ClickException.
 
@@ -35,11 +35,11 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import denials
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
-from strandline_cli.client.protocol.errors import RequestError
 from strandline_cli.client.results import NoResponseError
+from strandline_cli.kafka.errors import RequestError
 
 if TYPE_CHECKING:
-    from strandline_cli.client.protocol.router import Router
+    from strandline_cli.kafka.router import Router
 
 T = TypeVar("T")
 _RETRY_S: Final = 0.2
@@ -308,9 +308,9 @@ class ProtocolAdmin:
     def _create_router(self) -> Router:
         from strandline_broker.seams.clock import SystemClock
         from strandline_broker.seams.local_network import LocalNetwork
-        from strandline_cli.client.protocol.connections import Connections
-        from strandline_cli.client.protocol.endpoint import Endpoint
-        from strandline_cli.client.protocol.router import Router
+        from strandline_cli.kafka.connections import Connections
+        from strandline_cli.kafka.endpoint import Endpoint
+        from strandline_cli.kafka.router import Router
 
         if not self._target.clients:
             # Connect with librdkafka first, so that all commands reject the same settings, and explain a wrong address

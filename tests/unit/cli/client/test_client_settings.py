@@ -11,9 +11,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from strandline_cli.client import settings as client_settings
-from strandline_cli.client.java_formats import parse_jaas, parse_properties
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import settings as client_settings
+from strandline_cli.kafka.java_formats import parse_jaas, parse_properties
 from strandline_operator.controller.users import user_passwords
 
 DATA = Path(__file__).parent / "data" / "java"

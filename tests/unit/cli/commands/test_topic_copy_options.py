@@ -6,7 +6,7 @@ import pytest
 from tests.harness.commands import invoke, strandline
 
 from strandline_cli.client.connection import Target
-from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.kafka.endpoint import Endpoint
 
 COPY = ("topics", "copy", "orders", "orders", "--server", "127.0.0.1:1")
 

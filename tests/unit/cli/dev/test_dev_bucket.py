@@ -8,8 +8,9 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_topic
 
-from strandline_cli.dev.bucket import choose_bucket, record_bucket, recorded_bucket
+from strandline_cli.dev.bucket import choose_bucket
 from strandline_cli.dev.processes import Stored, read_stored
+from strandline_cli.store.bucket import record_bucket, recorded_bucket
 from strandline_cli.store.layout import DataDir, LayoutError
 from strandline_tiered.stores.bucket_location import BucketLocation
 from strandline_tiered.stores.directory_store import DirectoryStore

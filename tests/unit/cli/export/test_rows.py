@@ -10,9 +10,9 @@ from tests.harness.log.batch_shapes import raw_batch, raw_record
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import Record, build_batch, build_end_txn_marker
 from strandline_broker.wire.compression import Compression
-from strandline_cli.client.gaps import MissingRecordsError
-from strandline_cli.export.model import Abort, Slice, covered_offsets
 from strandline_cli.export.rows import CHUNK_BYTES, to_chunks
+from strandline_cli.reading.gaps import MissingRecordsError
+from strandline_cli.reading.source import Abort, Slice, covered_offsets
 
 NOW_MS = 1_700_000_000_000
 

@@ -5,11 +5,12 @@ import pytest
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
-from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.kafka.model import Setting
 from strandline_cli.mirror import checkpoint, older_sources, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.rules import Comparison, Evidence, Setting
+from strandline_cli.mirror.rules import Comparison, Evidence
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType

@@ -7,7 +7,7 @@ import pytest
 from tests.harness import virtual_run
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.client.protocol.errors import RequestError
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.table.source import commit_group_offsets
 
 SPEC = SimpleNamespace(topic="orders", group="shop.orders.table")

@@ -11,22 +11,12 @@ import pytest
 from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.harness.operator.user_bench import CONNECTION, ORDERS, SECRETS, THEIRS, Bench, play
 
-from strandline_cli.client import settings as settings_file
+from strandline_cli.kafka import settings as settings_file
 from strandline_cli.store import passwords as files
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cluster.kubernetes_api import Denied
-from strandline_cluster.model import (
-    ACCESS_RULES,
-    CLUSTER,
-    CLUSTER_STATE,
-    SECRET,
-    USER,
-    Object,
-    User,
-)
-from strandline_cluster.user_credentials import (
-    read_credentials,
-)
+from strandline_cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, SECRET, USER, Object, User
+from strandline_cluster.user_credentials import read_credentials
 from strandline_operator.controller.users import controller as module
 from strandline_operator.controller.users.user_passwords import Connection, StoredPassword, client_settings
 from strandline_operator.kubernetes.passwords import login_connection

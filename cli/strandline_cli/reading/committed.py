@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import BatchHeader, crc_ok, iter_batches, iter_records, read_end_txn_marker
-from strandline_cli.export.model import Slice
+from strandline_cli.reading.source import Slice
 
 
 def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]:

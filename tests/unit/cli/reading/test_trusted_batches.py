@@ -4,7 +4,7 @@ import pytest
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_cli.export.intact import intact_batches
+from strandline_cli.reading.batches import intact_batches
 
 HIGH_WATERMARK = 10
 

@@ -19,10 +19,11 @@ from typing import Any, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Address
-from strandline_cli.client.protocol.errors import RequestError, error_of
-from strandline_cli.client.protocol.router import Key, Router
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Address
+from strandline_cli.kafka.errors import RequestError, error_of
+from strandline_cli.kafka.model import Key
+from strandline_cli.kafka.router import Router
 
 _METADATA_ATTEMPTS: Final = 3
 """How often a Metadata request is tried. The attempts go to the brokers in turn, so one that is down does no harm."""

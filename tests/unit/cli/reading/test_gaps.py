@@ -2,7 +2,8 @@
 
 import pytest
 
-from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError, explain, first_gap
+from strandline_cli.kafka.model import Extent
+from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError, explain, first_gap
 
 EXTENT = Extent(log_start=10, readable_from=20, end=30)
 

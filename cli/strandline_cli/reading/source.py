@@ -14,8 +14,9 @@ from uuid import UUID
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import MAGIC, MAGIC_OFFSET, iter_batches
 from strandline_broker.wire.primitives import Buffer
-from strandline_cli.client.gaps import Cause, Extent
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.model import Extent
+from strandline_cli.reading.gaps import Cause
 
 UNTIL_MARKER: Final = (1 << 63) - 1
 """Stands for the unknown last offset of an aborted transaction. A Fetch response reports only the first offset, so the

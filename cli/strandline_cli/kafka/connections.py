@@ -36,11 +36,11 @@ from strandline_broker.security.scram import ScramClient, ScramRejected, derive_
 from strandline_broker.security.users import ScramMechanism
 from strandline_broker.wire import cold, sasl
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol import security
-from strandline_cli.client.protocol.endpoint import Address, Endpoint
-from strandline_cli.client.protocol.errors import RequestError, check
-from strandline_cli.client.protocol.security import PasswordLogin, Security, TokenLogin
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import security
+from strandline_cli.kafka.endpoint import Address, Endpoint
+from strandline_cli.kafka.errors import RequestError, check
+from strandline_cli.kafka.security import PasswordLogin, Security, TokenLogin
 
 _CONNECT_TIMEOUT_S: Final = 5.0
 _LOGIN_TIMEOUT_S: Final = 20.0

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import crc_ok, iter_batches
 from strandline_broker.wire.primitives import Buffer
-from strandline_cli.export.model import check_format
+from strandline_cli.reading.source import check_format
 
 
 class _Batch(NamedTuple):

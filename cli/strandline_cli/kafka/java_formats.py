@@ -1,6 +1,6 @@
 """Parsers for two text formats of Java clients: properties files and the value of `sasl.jaas.config`.
 
-`client.settings` uses them so that the configuration of an existing Java client works unchanged. The second format,
+`kafka.settings` uses them so that the configuration of an existing Java client works unchanged. The second format,
 JAAS, holds the credentials, and is itself the value of a property:
 
     security.protocol=SASL_SSL

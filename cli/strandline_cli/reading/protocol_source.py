@@ -26,17 +26,18 @@ from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 from strandline_broker.wire.primitives import Buffer
-from strandline_cli.client import denials, gaps
-from strandline_cli.client.connection import RECORD_TIMEOUT_S
-from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError
-from strandline_cli.client.protocol import reads
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Endpoint
-from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError, error_of
-from strandline_cli.client.protocol.topic_router import TopicRouter
 from strandline_cli.errors import CommandError
-from strandline_cli.export.intact import intact_batches
-from strandline_cli.export.model import (
+from strandline_cli.kafka import reads
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.kafka.errors import TEMPORARY_ERRORS, RequestError, error_of
+from strandline_cli.kafka.model import Extent
+from strandline_cli.kafka.settings import user_of
+from strandline_cli.kafka.topic_router import TopicRouter
+from strandline_cli.reading import gaps
+from strandline_cli.reading.batches import intact_batches
+from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError
+from strandline_cli.reading.source import (
     NEXT_STEPS,
     Abort,
     PartitionState,
@@ -60,6 +61,7 @@ _ROUND_BYTES: Final = 8 << 20
 _LEADERS_PER_ROUND: Final = 8
 _PARTITIONS_PER_FETCH: Final = 256
 _FETCH_WAIT_MS: Final = 500
+_PROGRESS_TIMEOUT_S: Final = 60.0
 _RETRY_PAUSE_S: Final = 0.5
 _MIN_ATTEMPTS: Final = 5
 """The attempts to make even after the deadline. A quota can delay a single response until the deadline has passed."""
@@ -97,7 +99,7 @@ class Retries:
         """Wait before the next attempt. Return False if there must be none."""
         now = asyncio.get_running_loop().time()
         self._failures += 1
-        self._deadline = min(self._deadline, now + RECORD_TIMEOUT_S)
+        self._deadline = min(self._deadline, now + _PROGRESS_TIMEOUT_S)
         if error.code in _RARELY_TEMPORARY:
             self._early_deadline = min(self._early_deadline, now + _RARELY_TEMPORARY_TIMEOUT_S)
         else:
@@ -232,7 +234,7 @@ class ProtocolSource:
 
     def _failure(self, topic: str, error: RequestError) -> CommandError:
         if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-            step = f"{denials.user_of(self._endpoint.settings)} needs the permission Read on the topic"
+            step = f"{user_of(self._endpoint.settings)} needs the permission Read on the topic"
         elif error.code in TEMPORARY_ERRORS:
             step = "try again, or find the cause with: strandline status"
         else:

@@ -25,6 +25,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.model import Extent
 
 
 class Cause(Enum):
@@ -35,21 +36,6 @@ class Cause(Enum):
     UNAVAILABLE = "are unavailable"
     """The records belong to the log, and a repair may bring them back."""
     TRUNCATED = "are no longer in the log, which was truncated by an unclean election or a restore"
-
-
-class Extent(NamedTuple):
-    """The offsets that a partition has."""
-
-    log_start: int
-    """The first offset that has not been deleted. It must come from a successful fetch or a manifest."""
-    readable_from: int
-    """The first offset that the broker can serve, which ListOffsets reports as the earliest offset.
-
-    Request it before `log_start`. In the other order, a deletion between the two requests would put this offset after
-    `log_start`, and the deleted records would appear to be lost.
-    """
-    end: int
-    """The high watermark, or the end of a manifest."""
 
 
 class Gap(NamedTuple):

@@ -9,7 +9,7 @@ A partition's offsets are available in two forms:
 
 - Its *readable range* runs from the earliest to the latest offset of ListOffsets (`list_ranges`).
 - Its *extent* adds the log start that a fetch reports (`list_extents`). The log start is normally the earliest offset.
-  If it is lower, the records in between were not deleted, but the broker cannot read them (see `client.gaps`).
+  If it is lower, the records in between were not deleted, but the broker cannot read them (see `reading.gaps`).
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.gaps import Extent
-from strandline_cli.client.protocol.errors import RequestError, check, error_of
-from strandline_cli.client.protocol.router import Key, by_topic
-from strandline_cli.client.protocol.topic_router import TopicRouter
+from strandline_cli.kafka.errors import RequestError, check, error_of
+from strandline_cli.kafka.model import Extent, Key
+from strandline_cli.kafka.router import by_topic
+from strandline_cli.kafka.topic_router import TopicRouter
 
 T = TypeVar("T")
 # ListOffsets accepts these two values instead of a time, for the first readable offset and for the end of a partition.

@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote, urlsplit
 
-from strandline_cli.client.java_formats import parse_jaas, parse_properties
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka.java_formats import parse_jaas, parse_properties
 from strandline_cli.text import warn
 
 T = TypeVar("T")
@@ -319,7 +319,7 @@ def translate_stores(values: dict[str, str]) -> None:
     """Replace the settings of Java's trust store and key store by their content as PEM text. Raises ValueError."""
     if not any(name.startswith(("ssl.truststore.", "ssl.keystore.")) for name in values):
         return
-    from strandline_cli.client import keystores
+    from strandline_cli.kafka import keystores
 
     password = values.pop("ssl.truststore.password", None)
     trusted = _pop_and_read_store(
@@ -430,7 +430,7 @@ def _with_trust_anchors(config: dict[str, Any]) -> Iterator[dict[str, Any]]:
     if not authorities and not location.is_file():
         yield config
         return
-    from strandline_cli.client.keystores import as_trust_anchors
+    from strandline_cli.kafka.keystores import as_trust_anchors
 
     try:
         anchors = as_trust_anchors(authorities or _file_bytes(location).decode("latin-1"))
@@ -449,3 +449,20 @@ def _read_token(path: Path) -> str:
         return _file_bytes(path).decode().strip()
     except ValueError as error:
         raise CommandError(f"{_TOKEN_URL}: {path}: {error}") from None
+
+
+def user_of(settings: Mapping[str, str]) -> str:
+    """Describe the principal that these librdkafka settings authenticate as."""
+    if settings.get("security.protocol", "").upper().startswith("SASL"):
+        name = settings.get("sasl.username")
+        return f"User:{name}" if name else "the user of your token"
+    pem, location = settings.get("ssl.certificate.pem", ""), settings.get("ssl.certificate.location")
+    if not pem and not location:
+        return "User:ANONYMOUS"
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_pem_x509_certificate(pem.encode() or Path(str(location)).read_bytes())
+    except (OSError, ValueError):
+        return "the user of your certificate"
+    return f"the user of the certificate {certificate.subject.rfc4514_string()}"

@@ -1,7 +1,7 @@
 """Converts the keystores and truststores of Java clients (PEM, PKCS12 and JKS) to the PEM text that librdkafka takes.
 
 A *truststore* has the certificates with which a client verifies brokers. A *keystore* has the client's own private key
-and its certificate *chain*, which leads from the key's certificate to its issuers. `client.settings` calls
+and its certificate *chain*, which leads from the key's certificate to its issuers. `kafka.settings` calls
 `read_truststore` and `read_keystore` when a properties file names such stores. The `cryptography` package reads PKCS12,
 but not Java's own format JKS, so this module parses JKS itself.
 

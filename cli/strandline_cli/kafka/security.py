@@ -107,7 +107,7 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
         context.load_verify_locations(cafile=revocation_list)
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     ciphers = settings.get("ssl.cipher.suites")
-    # librdkafka has no setting for the TLS version. If a file allows only TLS 1.3, `client.settings` therefore sets the
+    # librdkafka has no setting for the TLS version. If a file allows only TLS 1.3, `kafka.settings` therefore sets the
     # cipher list PSK, with which no older version can succeed. Python can require the version directly.
     if ciphers == "PSK":
         context.minimum_version = ssl.TLSVersion.TLSv1_3

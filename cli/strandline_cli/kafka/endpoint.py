@@ -19,9 +19,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from strandline_cli.client import settings as client_settings
-from strandline_cli.client.protocol import security
 from strandline_cli.errors import CommandError
+from strandline_cli.kafka import security
+from strandline_cli.kafka import settings as client_settings
 
 Address = tuple[str, int]
 """A broker's host and port."""

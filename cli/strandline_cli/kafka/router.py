@@ -21,12 +21,10 @@ from typing import Any, Final
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import cold, schema
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.protocol.connections import Connections
-from strandline_cli.client.protocol.endpoint import Address
-from strandline_cli.client.protocol.errors import RequestError
-
-Key = tuple[str, int]
-"""A topic's name and a partition's index."""
+from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.endpoint import Address
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.model import Key
 
 TIMEOUT_S: Final = 10.0
 _MAX_THROTTLE_S: Final = 30.0

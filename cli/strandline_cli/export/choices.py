@@ -1,0 +1,34 @@
+"""The formats and the sources of records that `strandline export` and `strandline.read` offer. They need no pyarrow."""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_cli.client.connection import Target
+from strandline_cli.schemas.key_types import KEY_TYPES
+from strandline_cli.store.bucket import BucketChoice, opened
+
+if TYPE_CHECKING:
+    from strandline_cli.reading.source import OpenSource
+
+VALUE_FORMATS: Final = ("bytes", "text", "json")
+KEY_FORMATS: Final = tuple(dict.fromkeys((*VALUE_FORMATS, *KEY_TYPES)))
+
+
+def cluster_source(target: Target) -> OpenSource:
+    """Return the source that reads from brokers. Raises ClickException, CommandError."""
+    from strandline_cli.kafka.endpoint import Endpoint
+    from strandline_cli.reading.protocol_source import open_cluster
+
+    endpoint = Endpoint(target.addresses, target.settings)
+    endpoint.validate()
+    return functools.partial(open_cluster, endpoint)
+
+
+def bucket_source(choice: BucketChoice, cluster_id: UUID | None) -> OpenSource:
+    """Return the source that reads from a bucket."""
+    from strandline_cli.export.bucket_source import open_bucket_source
+
+    return functools.partial(open_bucket_source, functools.partial(opened, choice), cluster_id)

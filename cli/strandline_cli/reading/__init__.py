@@ -1,0 +1,1 @@
+"""Reads the records of partitions, for exports, Tables, mirrors, topic copies and requeues."""
