@@ -25,7 +25,7 @@ def roll_times_ms(logs):
     return [log.active.created_ms for log in logs]
 
 
-def test_a_point_rolls_25_logs_a_second_in_a_fixed_order_and_covers_all(tmp_path):
+def test_a_point_rolls_10_logs_a_second_in_a_fixed_order_and_covers_all(tmp_path):
     async def test():
         async with source(tmp_path) as cluster:
             logs = await write_to_all(cluster, 200)
@@ -33,7 +33,7 @@ def test_a_point_rolls_25_logs_a_second_in_a_fixed_order_and_covers_all(tmp_path
             times_ms = roll_times_ms(logs)
             assert times_ms == sorted(times_ms)
             assert (
-                min(later - earlier for earlier, later in zip(times_ms, times_ms[25:], strict=False)) >= 999
+                min(later - earlier for earlier, later in zip(times_ms, times_ms[10:], strict=False)) >= 999
             )
 
     run(test())

@@ -41,7 +41,8 @@ MAX_BLOCKED_S = 900.0
 """The upper limit of that wait, for long intervals."""
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""
-ROLLS_PER_S = 25
+ROLLS_PER_S = 10
+"""A roll and its upload take about 10 ms of CPU, so this pace uses a tenth of a core."""
 ROLLING_SHARE = 0.25
 """Logs roll faster than `ROLLS_PER_S` if they would otherwise need more than this share of the interval."""
 POLL_INTERVAL_S = 0.2
