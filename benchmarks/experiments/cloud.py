@@ -53,6 +53,8 @@ _LOAD_WARM_UP_S = 15
 _KEPT_UP_MS = 1000
 _VOLUME_BYTES = 10 << 30
 """Large enough for a journal of the default size."""
+_MAX_BYTES_IN_MEMORY = 6 << 30
+"""If all replicas together get more bytes, the volumes are stored in files."""
 _WRITEBACK_AGE = Path("/proc/sys/vm/dirty_expire_centisecs")
 _DEFAULT_WRITEBACK_AGE = "3000"
 _POINTS = "*/points/*.point"
@@ -86,7 +88,12 @@ def measure(
     measured_s = workspace.seconds(measured_s)
     warm_up_s = workspace.seconds(_JVM_WARM_UP_S if system.is_kafka else _WARM_UP_S)
     values: Values = {}
-    with _default_writeback(), running_on_slow_volumes(cluster, workspace.directory) as devices:
+    stored_bytes = BROKERS * measured_s * sum(load.records_per_s * load.shape.value_bytes for load in loads)
+    in_files = stored_bytes > _MAX_BYTES_IN_MEMORY
+    with (
+        _default_writeback(),
+        running_on_slow_volumes(cluster, workspace.directory, in_files=in_files) as devices,
+    ):
         try:
             with clients_of(cluster, tls, _WARM_UP) as clients:
                 _run_load(clients, _WARM_UP, warm_up_s)
@@ -131,13 +138,20 @@ def _default_writeback() -> Iterator[None]:
 
 
 @contextmanager
-def running_on_slow_volumes(cluster: Cluster, directory: Path) -> Iterator[list[Device]]:
+def running_on_slow_volumes(
+    cluster: Cluster, directory: Path, *, in_files: bool = False
+) -> Iterator[list[Device]]:
     """Run a cluster with a slow volume for each broker, for the duration of the block."""
     with ExitStack() as stack:
         devices = []
         for broker in range(cluster.size):
             image = directory / f"volume-{broker}.img"
-            volume = slow_volume.mount(image, cluster.data_directory(broker), size_bytes=_VOLUME_BYTES)
+            volume = slow_volume.mount(
+                image,
+                cluster.data_directory(broker),
+                size_bytes=_VOLUME_BYTES,
+                stored_in=image.with_suffix(".content") if in_files else None,
+            )
             device = stack.enter_context(volume)
             device.is_started = True
             devices.append(device)
