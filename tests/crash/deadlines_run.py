@@ -31,7 +31,8 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.segment_limit import at_small_segment_limit
 
 TOPICS = {"events": {}, "orders": {}, "table": {"cleanup.policy": "compact"}}
-MAX_GROWTH = {"files": 1.5, "objects": 2.0, "memory MB": 1.1, "restore s": 2.0}
+MAX_GROWTH = {"files": 1.5, "objects": 2.0, "memory MB": 1.1, "restore CPU s": 2.0}
+"""The duration of a restore is only printed, because it depends on what else the machine does."""
 _ROUND_S = 1.6
 """Just longer than the deadline and a broker's poll, so that each transaction gets a segment of its own."""
 _SAMPLED_DEADLINES = range(0, 32, 4)
@@ -57,6 +58,11 @@ def replay(bootstrap: str, topic: str) -> list[int]:
                 assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
                 return numbers
             numbers.append(int(message.value()))
+
+
+def _children_cpu_s() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 class AgeingCluster:
@@ -87,7 +93,7 @@ class AgeingCluster:
             time.sleep(max(next_round_at - time.monotonic(), 0))
         values = {name: statistics.mean(sample[name] for sample in samples) for name in samples[0]}
         self._check_records(self._cluster)
-        values["restore s"] = self._check_restore()
+        values |= self._check_restore()
         shown = ", ".join(f"{name} {value:.1f}" for name, value in values.items())
         say(f"{deadlines} deadlines: {shown}; replay and restore have the {len(self._committed)} commits")
         return values
@@ -122,18 +128,18 @@ class AgeingCluster:
             numbers = replay(cluster.bootstrap, topic)
             assert numbers == self._committed, f"{topic} differs in {set(numbers) ^ set(self._committed)}"
 
-    def _check_restore(self) -> float:
-        """Restore into a new cluster and compare the records. Return the seconds of the restore."""
+    def _check_restore(self) -> dict[str, float]:
+        """Restore into a new cluster and compare the records. Return the restore's duration and CPU time."""
         program = Path(sys.executable).with_name("strandline")
         subprocess.run([program, "tier", "flush", "--data-dir", self._cluster.data_dir], check=True)
         data = self._cluster.data_dir.with_name(f"restored-{self._age}")
         _, url, *endpoint = self._bucket.options()
-        began = time.monotonic()
+        began, cpu_before_s = time.monotonic(), _children_cpu_s()
         restore(url, data, self._id, *endpoint, "--recovery-target", "point", "--brokers", "1")
-        elapsed_s = time.monotonic() - began
+        cost = {"restore s": time.monotonic() - began, "restore CPU s": _children_cpu_s() - cpu_before_s}
         with DevCluster(data, options=tuple(self._bucket.options())) as restored:
             self._check_records(restored)
-        return elapsed_s
+        return cost
 
 
 def main() -> int:
