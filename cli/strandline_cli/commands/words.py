@@ -23,6 +23,8 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
+from strandline_cli.commands.suggestions import safe_suggestions
+
 # Each row lists words with the same meaning. A word resolves to the first entry of its row that is a command of the
 # group. For example, `rm` means `delete` under `topics`, but `remove` under `users`.
 _SYNONYMS = (
@@ -212,7 +214,15 @@ class Commands(click.Group):
         """Return the error message for an unknown command."""
         from strandline_cluster.validation.schema import did_you_mean
 
-        return f"there is no command {word!r}{did_you_mean(word, self.names())}"
+        return f"there is no command {word!r}{did_you_mean(word, safe_suggestions(word, self.names()))}"
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command. If an option is unknown, keep only the safe ones among click's suggestions."""
+        try:
+            return super().invoke(ctx)
+        except click.NoSuchOption as error:
+            suggestions = safe_suggestions(error.option_name, error.possibilities or ())
+            raise click.NoSuchOption(error.option_name, error.message, suggestions, error.ctx) from None
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Also complete the options of the default command."""
