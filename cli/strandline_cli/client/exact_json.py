@@ -51,6 +51,17 @@ def loads(data: bytes, *, unique_names: bool = False) -> Any:
         raise ValueError("it is nested too deeply") from None
 
 
+def load_at(text: str, start: int) -> tuple[Any, int]:
+    """Parse the value that begins at an index of a longer text, and return it with the index after its end.
+
+    Raises JSONDecodeError for a syntax error, and ValueError for another problem, such as a repeated name.
+    """
+    try:
+        return _UNIQUE_DECODER.raw_decode(text, start)
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+
+
 def dumps(value: Any) -> bytes:
     """Return compact UTF-8 JSON, in which each `Number` appears as its original text. Raises ValueError."""
     import orjson

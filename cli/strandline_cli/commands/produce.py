@@ -1,9 +1,9 @@
-"""`strandline produce`: writes each line of a file, pipe or terminal as a record, or a whole file as one record.
+"""`strandline produce`: writes each line or row of a file, pipe or terminal as a record, or a whole file as one record.
 
 If the command fails halfway, the user must know which lines are in the topic, in order to resume without gaps or
 duplicates. The input therefore passes through three steps that keep track of each record's line:
 
-1. A *splitter* from `produce_input` cuts a stream into numbered lines.
+1. A *splitter* from `produce_formats` cuts a stream into numbered lines, or into rows of CSV or JSON.
 2. A *parser* from `produce_input` or `produce_json` turns the bytes of a line into a `Record`.
 3. `_Writer` hands the record to librdkafka's producer, which queues it and later returns a *delivery report*.
    `produce_outcomes` collects these reports. The writer stops at the first failure, and prints what became of each
@@ -39,6 +39,7 @@ from strandline_cli.client.lookups import all_topics, describe_with_permissions,
 from strandline_cli.client.name_arguments import topic_argument
 from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.results import explain
+from strandline_cli.commands.produce_formats import CSV, JSON, LINES, choose_splitter
 from strandline_cli.commands.produce_input import (
     BINARY,
     MAX_RECORD_BYTES,
@@ -46,8 +47,8 @@ from strandline_cli.commands.produce_input import (
     Record,
     Splitter,
     encoding_reader,
+    key_field_reader,
     line_reader,
-    read_lines,
     read_whole,
 )
 from strandline_cli.commands.produce_json import parse_json
@@ -98,7 +99,16 @@ _PARTITIONER_WARNING = (
     shell_complete=files,
     help="File to read instead of standard input. Repeatable.",
 )
+@click.option(
+    "--format",
+    "input_format",
+    type=click.Choice([LINES, CSV, JSON], case_sensitive=False),
+    help="Send each line, each CSV row as a JSON object, or each element of a JSON array. Also reads gzip.",
+)
 @click.option("-k", "--key", help="Key for all records.")
+@click.option(
+    "--key-field", metavar="NAME", help="CSV column or top-level JSON field that has each record's key."
+)
 @click.option(
     "--key-separator",
     cls=Option,
@@ -137,7 +147,9 @@ def produce(
     topic: str,
     others: Sequence[str],
     names: Sequence[str],
+    input_format: str | None,
     key: str | None,
+    key_field: str | None,
     key_separator: str | None,
     headers: Sequence[str],
     partition: int | None,
@@ -147,7 +159,7 @@ def produce(
     encoder: Encoder,
     target: Target,
 ) -> None:
-    """Write records to a topic: one record per line of standard input or of files."""
+    """Write records to a topic: one record per line or row of standard input or of files."""
     if others:
         raise click.UsageError(_explain_extra_argument(topic, others[0]))
     key_sources = [key is not None, key_separator is not None, as_json]
@@ -159,20 +171,49 @@ def produce(
         raise click.UsageError(
             "--whole-file sends bytes as they are; remove --json, --key-separator and --encoding"
         )
+    if key_field is not None and (any(key_sources) or whole_file):
+        raise click.UsageError(
+            "--key-field sets the key; remove --key, --key-separator, --json and --whole-file"
+        )
+    has_rows = input_format in (CSV, JSON)
+    _check_format(
+        input_format,
+        conflicts={
+            "--whole-file": whole_file,
+            "--key-separator": has_rows and key_separator is not None,
+            "--encoding binary": has_rows and encoding == BINARY,
+            "--json": as_json and input_format == CSV,
+        },
+    )
     _check_encoding(encoding)
+    if input_format == CSV:
+        encoder = encoder.for_cells()
     if key == "" and _is_rpk():
         key = None  # The command was spelled as in rpk, where an empty key means no key.
     common_headers = [_parse_header(text) for text in headers]
     parse: Callable[[bytes], Record]
     if as_json:
         parse = functools.partial(parse_json, common=common_headers, encoder=encoder)
+    elif key_field is not None:
+        parse = encoding_reader(key_field_reader(key_field, common_headers), encoder)
     else:
         parse = encoding_reader(line_reader(key, key_separator, common_headers), encoder)
     for name in names:
         if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
             raise click.ClickException(f"{name}: there is no such file")
-    split: Splitter = read_whole if whole_file else functools.partial(read_lines, encoding=encoding)
-    _Writer(target, topic, partition).run(names or [_STDIN], split, parse)
+    split: Splitter = read_whole
+    if not whole_file:
+        split = choose_splitter(input_format, encoding, has_key_separator=key_separator is not None)
+    _Writer(target, topic, partition, has_rows=has_rows).run(names or [_STDIN], split, parse)
+
+
+def _check_format(input_format: str | None, conflicts: Mapping[str, bool]) -> None:
+    """Raise UsageError for an option that contradicts --format. `conflicts` tells whether each option does."""
+    for option, is_conflict in conflicts.items():
+        if input_format is not None and is_conflict:
+            raise click.UsageError(
+                f"--format {input_format} and {option} cannot be combined; remove one of them"
+            )
 
 
 def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -> Producer:
@@ -336,7 +377,7 @@ class _Writer:
     so `self._outcomes.failures` can grow during any such call.
     """
 
-    def __init__(self, target: Target, topic: str, partition: int | None) -> None:
+    def __init__(self, target: Target, topic: str, partition: int | None, *, has_rows: bool = False) -> None:
         from confluent_kafka import KafkaException
 
         self._kafka_exception = KafkaException
@@ -350,6 +391,8 @@ class _Writer:
         """The number of records whose timestamp is already older than the topic's retention."""
         self._progress = ProgressLine()
         self._topic = topic
+        self._has_rows = has_rows
+        """Whether the splitter numbers the rows of CSV or JSON, instead of lines."""
         self._partition = _ANY_PARTITION if partition is None else partition
         self._warn_about_keys = partition is None and "partitioner" not in target.settings
         """This flag and the next one are True while their warning applies and has not been considered yet."""
@@ -416,18 +459,23 @@ class _Writer:
             # would store the written records twice.
             raise click.ClickException("\n  ".join(lines))
         if input_problem:
-            raise click.ClickException(f"{input_problem} ({count})")
+            lines = [f"{input_problem} ({count})"]
+            if self._has_rows and written:
+                lines.append(f"written: everything up to and including {outcomes.last_line}")
+                lines.append("to resume, send only the later rows; CSV needs its header again")
+            raise click.ClickException("\n  ".join(lines))
         click.echo(count)
 
     def _send_file(self, name: str, split: Splitter, parse: Callable[[bytes], Record]) -> None:
         """Send the records of one file until a delivery fails. Raises InputError with the location of an invalid line."""
 
-        def location(line_number: int) -> Line:
-            return Line(None if name == _STDIN else name, None if split is read_whole else line_number)
+        def location(line_number: int | None) -> Line:
+            unit = "row" if self._has_rows else "line"
+            return Line(None if name == _STDIN else name, None if split is read_whole else line_number, unit)
 
         if name == _STDIN and sys.stdin.isatty():
             wanted = "the record" if split is read_whole else "one record per line"
-            click.echo(f"enter {wanted}; press Ctrl-D to finish", err=True)
+            click.echo(f"enter {'the rows' if self._has_rows else wanted}; press Ctrl-D to finish", err=True)
             self._progress = ProgressLine(is_wanted=False)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
             if self._producer is None and _is_idle_pipe(stream):

@@ -7,6 +7,7 @@ line that it cannot decode instead of guessing, because a corrupt record cannot 
 The command combines one function of each type:
 
 - A *splitter* yields the bytes of each record of a stream. `read_lines` yields each line, and `read_whole` all bytes.
+  `produce_formats` has the splitters for --format.
 - A *parser* turns those bytes into a `Record`. `line_reader` builds the parser for plain text, and `encoding_reader`
   adds the encoding with a schema. The parser for --json is in `produce_json`.
 """
@@ -20,17 +21,31 @@ from typing import Any, NamedTuple
 
 import click
 
+from strandline_cli.client import exact_json
 from strandline_cli.output import warn
 from strandline_cli.schemas.encoding import Encoder
 
 Headers = list[tuple[str, str | bytes | None]]
 Splitter = Callable[[Any], Iterator[tuple[int, bytes]]]
-"""Yields the line number and the bytes of each record of a stream."""
+"""Yields the number of the line or row and the bytes of each record of a stream."""
 
 MAX_RECORD_BYTES = 64 << 20
 """The largest record that the command sends. It also limits the memory that input without line ends can take."""
 BINARY = "binary"
 """The value of --encoding that sends each line undecoded."""
+HEAD_BYTES = 4096
+"""How much of a stream's start is examined to recognize its kind."""
+GZIP_SIGNATURE = b"\x1f\x8b"
+# The first bytes of files that are not text, and the message for each.
+_BINARY_FILES = {
+    GZIP_SIGNATURE: "is compressed with gzip; add --format lines, csv or json to read its content",
+    b"\x28\xb5\x2f\xfd": "is compressed with zstd; pipe it through `zstd -dc`",
+    b"\xfd7zXZ\0": "is compressed with xz; pipe it through `xz -dc`",
+    b"BZh91AY&SY": "is compressed with bzip2; pipe it through `bzip2 -dc`",
+    b"PK\x03\x04": "is a workbook or a ZIP archive; save the sheet as CSV or extract the file",
+    b"\xd0\xcf\x11\xe0": "is an Office document; save the sheet as CSV",
+    b"PAR1\x15": "is a Parquet file; convert it to CSV or JSON",
+}
 _BINARY_LOSS = (
     "--encoding binary sends one record per line, and drops line ends (0x0a, 0x0d 0x0a) and blank lines; to send every "
     "byte as one record, use --whole-file"
@@ -56,7 +71,8 @@ class InputError(ValueError):
     the location, such as "line 3", in front of it.
 
     A splitter passes the line's number as a second argument, because it fails before it has yielded that number. A
-    parser omits the number, because the command already knows which line it is parsing.
+    parser omits the number, because the command already knows which line it is parsing. The number None means
+    the whole file.
     """
 
 
@@ -103,6 +119,13 @@ def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, 
             yield number, line
 
 
+def reject_binary_file(head: bytes) -> None:
+    """Raise InputError if the first bytes of a stream are those of a well-known format that is not text."""
+    for signature, message in _BINARY_FILES.items():
+        if head.startswith(signature):
+            raise InputError(f"{message}, or use --whole-file to send it as one record", None)
+
+
 def _check_utf8(line: bytes, number: int) -> None:
     if line.isascii():
         return
@@ -126,9 +149,10 @@ def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
     readline: Callable[[int], bytes] = stream.readline
     if encoding == BINARY:
         return readline
-    head = stream.peek()
+    head = stream.peek(HEAD_BYTES)
     if encoding is None:
-        encoding = _detect_wide_encoding(head)
+        reject_binary_file(head)
+        encoding = detect_wide_encoding(head)
     if encoding is None:
         # A carriage return at the very end may be followed by a line feed that has not arrived yet.
         has_lone_carriage_returns = b"\r" in head[:-1] and b"\n" not in head
@@ -141,7 +165,7 @@ def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
     return lambda limit: text.readline(limit).encode("utf-8", errors)
 
 
-def _detect_wide_encoding(head: bytes) -> str | None:
+def detect_wide_encoding(head: bytes) -> str | None:
     """Return the variant of UTF-16 or UTF-32 that the first bytes of a stream reveal, if any."""
     # UTF-32 comes first, because its little-endian byte-order mark starts with that of UTF-16.
     if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
@@ -176,6 +200,32 @@ def line_reader(key: str | None, separator: str | None, headers: Headers) -> Cal
         return Record(value, record_key, headers)
 
     return split
+
+
+def key_field_reader(name: str, headers: Headers) -> Callable[[bytes], Record]:
+    """Return the parser for JSON objects whose field `name` is the key. The value is the whole object, unchanged."""
+    return lambda line: Record(line, _key_of(line, name), headers)
+
+
+def _key_of(line: bytes, name: str) -> bytes:
+    """Return the text of a string field, or the JSON of any other field. Raises InputError."""
+    try:
+        fields = exact_json.loads(line, unique_names=True)
+    except ValueError as error:
+        raise InputError(
+            f"is not JSON ({error}); --key-field needs one object per line, or --format csv or json"
+        ) from None
+    if not isinstance(fields, dict):
+        raise InputError("is not a JSON object, so it has no fields; remove --key-field")
+    if name not in fields:
+        raise InputError(f"has no field {name!r} for --key-field; it has {', '.join(fields)[:200] or 'none'}")
+    key = fields[name]
+    if key is None or key == "":
+        raise InputError(f"has an empty {name!r}; give it a value, or choose another --key-field")
+    try:
+        return key.encode() if isinstance(key, str) else exact_json.dumps(key)
+    except ValueError as error:
+        raise InputError(f"has a key that cannot be written as UTF-8 ({error}); correct it") from None
 
 
 def encoding_reader(read: Callable[[bytes], Record], encoder: Encoder) -> Callable[[bytes], Record]:

@@ -58,11 +58,13 @@ class Line(NamedTuple):
     """None for standard input."""
     number: int | None
     """None if the record is the whole file."""
+    unit: str = "line"
+    """What `number` counts. CSV and JSON arrays have rows, which can span lines."""
 
     def __str__(self) -> str:
         if self.number is None:
             return self.file or "standard input"
-        return f"{self.file}: line {self.number}" if self.file else f"line {self.number}"
+        return f"{self.file}: {self.unit} {self.number}" if self.file else f"{self.unit} {self.number}"
 
 
 class _Pending(NamedTuple):
@@ -92,7 +94,7 @@ class _Range(NamedTuple):
             return str(first)
         if first.file != last.file or first.number is None:
             return f"{first} to {last}"
-        lines = f"lines {first.number} to {last.number}"
+        lines = f"{first.unit}s {first.number} to {last.number}"
         return f"{first.file}: {lines}" if first.file else lines
 
 

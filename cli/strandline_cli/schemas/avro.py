@@ -24,7 +24,7 @@ import json
 import math
 import re
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
@@ -196,6 +196,34 @@ class Avro:
         stream = io.BytesIO()
         fastavro.schemaless_writer(stream, self.wrapper, {"value": value})
         return stream.getvalue()
+
+    def mistyped_fields(self, row: Mapping[str, Any], names: Collection[str], message: str) -> set[str]:
+        """See `Format.mistyped_fields`."""
+        records = [branch for branch in self._branches(self.root) if "fields" in branch]
+        if len(records) != 1:
+            raise SchemaError("CSV needs a schema with one record type; convert the file to JSON")
+        return {
+            field["name"]
+            for field in records[0]["fields"]
+            if field["name"] in names and not self._accepts_cell(field, row[field["name"]])
+        }
+
+    def _accepts_cell(self, field: Any, value: Any) -> bool:
+        """Return whether a field accepts a reading of a cell. Raises SchemaError for a date that is only a number."""
+        path = f".{field['name']}"
+        try:
+            self._convert(value, field["type"], path, is_default=False)
+        except SchemaError:
+            # As numbers, 20261224 and a spreadsheet's 46380 would both be stored as days since 1970.
+            is_date = any(branch.get("logicalType") == "date" for branch in self._branches(field["type"]))
+            if is_date and isinstance(value, str) and value.strip():
+                raise unexpected(path, "a date such as 2026-12-24", value) from None
+            return False
+        return True
+
+    def _branches(self, schema: Any) -> list[Any]:
+        """Return the definitions of a union's types, or the one definition of any other type."""
+        return list(map(self.resolve, schema)) if isinstance(schema, list) else [self.resolve(schema)]
 
     @property
     def is_raw(self) -> bool:

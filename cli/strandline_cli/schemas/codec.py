@@ -117,12 +117,16 @@ class Codec:
         with self._lock:
             self._worker.load(schema)
 
-    def encode(self, schema: Schema, text: bytes, message: str = "") -> bytes:
-        """Encode a JSON text. `message` names a Protobuf message other than the schema's first one."""
+    def encode(self, schema: Schema, text: bytes, message: str = "", *, has_cells: bool = False) -> bytes:
+        """Encode a JSON text. `message` names a Protobuf message other than the schema's first one.
+
+        With `has_cells`, the text is a CSV row as an object of strings, which get the types of the schema's fields.
+        """
+        operation = "encode_cells" if has_cells else "encode"
         _check_size(text)
         with self._lock:
             handle = self._worker.load(schema)
-            data: bytes = self._worker.call(RECORD_CPU_S, "encode", handle, text, message)
+            data: bytes = self._worker.call(RECORD_CPU_S, operation, handle, text, message)
         return b"\0" + schema.id.to_bytes(4) + data
 
     def _fetch_and_cache(self, lookup: _Lookup) -> Schema:

@@ -35,6 +35,8 @@ class Subject(NamedTuple):
     schema: Schema
     message: str = ""
     """The Protobuf message that the user chose with `--message`, or an empty string."""
+    has_cells: bool = False
+    """Whether each text is a CSV row, whose strings get the types of the schema's fields."""
 
     def encode(self, text: bytes, decoded_as: Any = None) -> bytes:
         """Return a JSON text in the wire format. Raises SchemaError.
@@ -47,7 +49,7 @@ class Subject(NamedTuple):
         if not message and isinstance(decoded_as, dict) and isinstance(decoded_as.get("name"), str):
             message = decoded_as["name"]
         try:
-            return self.codec.encode(self.schema, text, message)
+            return self.codec.encode(self.schema, text, message, has_cells=self.has_cells)
         except SchemaError as error:
             raise SchemaError(
                 f"does not fit subject {self.name} (schema {self.schema.id}): {error}"
@@ -70,6 +72,12 @@ class Encoder(NamedTuple):
     def is_active(self) -> bool:
         """Whether any encoding was chosen."""
         return any(self)
+
+    def for_cells(self) -> Encoder:
+        """Return the encoder for values that are CSV rows."""
+        if self.value_subject is None:
+            return self
+        return self._replace(value_subject=self.value_subject._replace(has_cells=True))
 
     def value(self, text: bytes | None) -> bytes | None:
         """Encode a value, which is JSON if it has a subject."""

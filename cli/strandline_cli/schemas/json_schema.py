@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import json
 import re
+from collections.abc import Collection, Iterable, Mapping
 from decimal import Decimal, localcontext
 from typing import Any, Final
 from urllib.parse import urljoin
@@ -20,6 +21,8 @@ from strandline_cli.schemas.model import Schema, SchemaError
 
 _MAX_QUOTIENT_DIGITS: Final = 1000
 """`multipleOf` divides exactly, which fails if the quotient has more digits than this."""
+_TEXT_KEYWORDS: Final = ("pattern", "minLength", "maxLength")
+"""A value that violates one of these has the right type."""
 
 
 class JsonSchema:
@@ -35,12 +38,25 @@ class JsonSchema:
     def encode(self, text: bytes, message: str) -> bytes:
         """Return the text if the schema accepts it."""
         from jsonschema.exceptions import best_match
-        from referencing.exceptions import Unresolvable
 
         data = _compact(text, unique_names=True)
+        error = best_match(self._validate(data))
+        if error is not None:
+            path = ".".join(map(str, error.absolute_path))
+            raise SchemaError(f"{path}: {error.message}" if path else error.message)
+        return data
+
+    def mistyped_fields(self, row: Mapping[str, Any], names: Collection[str], message: str) -> set[str]:
+        """See `Format.mistyped_fields`."""
+        return _mistyped_properties(self._validate(exact_json.dumps(row)), set(names)) & set(names)
+
+    def _validate(self, data: bytes) -> list[Any]:
+        """Return the validator's errors for a JSON text. Raises SchemaError if the schema cannot be applied."""
+        from referencing.exceptions import Unresolvable
+
         try:
             with localcontext(prec=_MAX_QUOTIENT_DIGITS):
-                error = best_match(self._validator.iter_errors(_parse_with_decimals(data)))
+                return list(self._validator.iter_errors(_parse_with_decimals(data)))
         except re.error as unsupported:
             raise SchemaError(
                 f"the pattern {unsupported.pattern!r} is not supported ({unsupported.msg})"
@@ -49,10 +65,6 @@ class JsonSchema:
             raise SchemaError(
                 f"$ref {unresolvable.ref} is not among the schema's references, and URLs are not fetched"
             ) from None
-        if error is not None:
-            path = ".".join(map(str, error.absolute_path))
-            raise SchemaError(f"{path}: {error.message}" if path else error.message)
-        return data
 
     @functools.cached_property
     def _validator(self) -> Any:
@@ -76,6 +88,26 @@ class JsonSchema:
         registry: Registry[Any] = Registry().with_resources(resources)
         validator_class = validators.validator_for(root, default=Draft7Validator)
         return validator_class(root, registry=registry)
+
+
+def _mistyped_properties(errors: Iterable[Any], convertible: set[str]) -> set[str]:
+    """Return the top-level properties that the errors of a CSV row concern. Only `convertible` ones can change type."""
+    names: set[str] = set()
+    for error in errors:
+        if error.absolute_path:
+            if error.validator not in _TEXT_KEYWORDS or error.instance == "":
+                names.add(error.absolute_path[0])
+        elif error.context:
+            # The row fits no branch of an anyOf or oneOf. Use the first branch that other types could satisfy.
+            errors_by_branch: dict[int, list[Any]] = {}
+            for inner in error.context:
+                errors_by_branch.setdefault(inner.relative_schema_path[0], []).append(inner)
+            for branch_errors in errors_by_branch.values():
+                per_error = [_mistyped_properties([inner], convertible) for inner in branch_errors]
+                if all(mistyped & convertible for mistyped in per_error):
+                    names.update(*per_error)
+                    break
+    return names
 
 
 def _compact(text: bytes, *, unique_names: bool = False) -> bytes:

@@ -7,7 +7,8 @@ back the text from `reason_of`, and the command raises it as a `SchemaError`.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Protocol
+from collections.abc import Collection, Mapping
+from typing import Any, Final, NamedTuple, Protocol
 
 # The types of schemas, as a registry names them.
 AVRO: Final = "AVRO"
@@ -63,4 +64,8 @@ class Format(Protocol):
 
         `message` names the Protobuf message to write, and is empty for the first one. Other formats ignore it.
         """
+        ...
+
+    def mistyped_fields(self, row: Mapping[str, Any], names: Collection[str], message: str) -> set[str]:
+        """Return those of `names` whose values in a parsed CSV row do not have their field's type. See `cells`."""
         ...

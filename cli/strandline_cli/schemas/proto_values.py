@@ -25,6 +25,7 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 
 from strandline_cli.client.exact_json import Number
+from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.scalars import from_base64, mismatch, to_float, unexpected
 
 _INTEGER_RANGES: Final = {
@@ -51,7 +52,8 @@ _TEXT_TYPES: Final = {
         "2026-12-24T18:00:00Z",
     ),
 }
-_JSON_TYPES: Final = ("google.protobuf.Struct", "google.protobuf.Value", "google.protobuf.ListValue")
+_JSON_CONTAINERS: Final = ("google.protobuf.Struct", "google.protobuf.ListValue")
+_JSON_TYPES: Final = (*_JSON_CONTAINERS, "google.protobuf.Value")
 """The well-known types that hold arbitrary JSON."""
 _ANY: Final = "google.protobuf.Any"
 _WRAPPERS_FILE: Final = "google/protobuf/wrappers.proto"
@@ -75,6 +77,24 @@ def checked_message(value: Any, descriptor: Any, path: str) -> Any:
     if name == _ANY and value:
         return _checked_any(value, descriptor.file.pool, path)
     return _checked_members(value, descriptor, path)
+
+
+def accepts_cell(descriptor: Any, name: str, value: Any) -> bool:
+    """Return whether a message's field accepts a reading of a CSV cell."""
+    field = _fields_by_spelling(descriptor).get(name)
+    if field is None or value is None:
+        return True  # `checked_message` reports an unknown field, and null leaves a field unset.
+    # CSV has a column for each alternative of a oneof, and only the filled one may be set.
+    is_alternative = field.containing_oneof is not None and len(field.containing_oneof.fields) > 1
+    if is_alternative and value == "":
+        return False
+    if field.message_type and field.message_type.full_name in _JSON_CONTAINERS:
+        return not isinstance(value, str)
+    try:
+        _checked_field(value, field, "")
+    except SchemaError:
+        return False
+    return True
 
 
 def _checked_members(value: dict[str, Any], descriptor: Any, path: str) -> dict[str, Any]:

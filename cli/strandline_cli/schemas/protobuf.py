@@ -19,7 +19,7 @@ messages in the text, as Confluent's Java client does. Decoding prefers that cou
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from strandline_cli.client import exact_json
 from strandline_cli.schemas.model import Schema, SchemaError
 from strandline_cli.schemas.proto_compiler import adapt_to_runtime, compile_files
-from strandline_cli.schemas.proto_values import checked_message
+from strandline_cli.schemas.proto_values import accepts_cell, checked_message
 
 _FIRST_MESSAGE = (0,)
 
@@ -96,6 +96,14 @@ class Protobuf:
         json_format.ParseDict(value, parsed, descriptor_pool=self._pool)
         indexes = (0,) if path == _FIRST_MESSAGE else (len(path), *path)
         return b"".join(map(_index_bytes, indexes)) + bytes(parsed.SerializeToString())
+
+    def mistyped_fields(self, row: Mapping[str, Any], names: Collection[str], message: str) -> set[str]:
+        """See `Format.mistyped_fields`."""
+        path = self._path_of(message) if message else _FIRST_MESSAGE
+        if path not in self._name_by_path:
+            return set()  # `encode` reports that the schema has no message.
+        descriptor = self._pool.FindMessageTypeByName(self._name_by_path[path])
+        return {name for name in names if not accepts_cell(descriptor, name, row[name])}
 
     def _path_of(self, message: str) -> tuple[int, ...]:
         """Return the indexes of the message with this full name, or else of the only one whose name ends with it."""

@@ -12,6 +12,7 @@ request is the tuple `(CPU seconds, operation, arguments...)`:
 | load | handle, the fields of a `Schema`, scratch directory | None |
 | decode | handle, data | JSON, and the name of its type |
 | encode | handle, JSON, name of the Protobuf message | data |
+| encode_cells | the same, for a CSV row as a JSON object of strings | data |
 | column | see `service.handle` in the package `columnar` | depends on the arguments |
 
 A *handle* is a number that the parent chooses for a schema when it loads it. A response is `(None, result)` after a
@@ -29,6 +30,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+from strandline_cli.schemas.cells import encode_cells
 from strandline_cli.schemas.model import AVRO, JSON, PROTOBUF, Format, Schema, SchemaError, reason_of
 
 MAX_MEMORY_BYTES: Final = 1 << 30
@@ -64,13 +66,15 @@ def handle_request(formats: dict[int, Format], operation: str, *arguments: Any) 
 
 
 def _handle_record(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
-    """Run the operation "load", "encode" or "decode"."""
+    """Run the operation "load", "encode", "encode_cells" or "decode"."""
     if operation == "load":
         schema_fields, scratch = arguments
         formats[handle] = compile_schema(Schema(*schema_fields), Path(scratch))
         return None
     if operation == "encode":
         return formats[handle].encode(*arguments)
+    if operation == "encode_cells":
+        return encode_cells(formats[handle], *arguments)
     text, name = formats[handle].decode(*arguments)
     if len(text) > MAX_JSON_BYTES:
         raise SchemaError(f"it is larger than {MAX_JSON_BYTES >> 20} MiB as JSON")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import csv
+import io
 import json
 import ssl
 import subprocess
@@ -253,3 +255,17 @@ def test_the_skip_command_survives_a_shell_and_has_no_secret(shop, tmp_path):
     assert not list(tmp_path.iterdir())
     listed = json.loads(strandline("groups", "-o", "json", *shop.server))
     assert sorted(group["group"] for group in listed["items"]) == sorted(names)
+
+
+@pytest.mark.parametrize("kind", FORMATS)
+def test_confluents_deserializers_read_the_rows_of_a_csv_file(shop, kind):
+    order = ORDERS[-1]
+    cells = [value if isinstance(value, str) else json.dumps(value) for value in order.values()]
+    text = io.StringIO()
+    csv.writer(text, delimiter=";").writerows([order.keys(), cells])
+    options = ("--key-field", "id", "--key-type", "long", "--subject", f"{kind}-orders-value", *shop.decode)
+    if kind == "protobuf":
+        options += ("--message", "Order")
+    strandline("produce", f"{kind}-rows", "--format", "csv", *options, stdin=text.getvalue())
+    assert [shop.orders.deserialize(kind, data) for data in stored(shop, f"{kind}-rows")] == [order]
+    assert stored(shop, f"{kind}-rows", "key") == [order["id"].to_bytes(8)]

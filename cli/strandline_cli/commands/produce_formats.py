@@ -1,0 +1,59 @@
+"""Chooses how `strandline produce` splits its input into records.
+
+Without --format, each line is a record, whatever the input contains. Scripts rely on that, so input that looks like CSV
+or like a JSON document causes only a warning.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+from strandline_cli.commands.produce_array import read_json
+from strandline_cli.commands.produce_csv import read_csv
+from strandline_cli.commands.produce_files import split_decompressed
+from strandline_cli.commands.produce_input import BINARY, Splitter, read_lines
+from strandline_cli.text import warn
+
+LINES: Final = "lines"
+CSV: Final = "csv"
+JSON: Final = "json"
+_READERS: Final = {LINES: read_lines, CSV: read_csv, JSON: read_json}
+
+# The first line of a document: a lone bracket, the start of an array of objects, or a value that is not closed.
+_JSON_DOCUMENT: Final = re.compile(rb'[\[{]|\[\s*\{.*|(\{\s*"|\[\s*["\[]).*[,\[{]')
+# Excel's declaration of a delimiter, or several names with delimiters between them.
+_CSV_HEADER: Final = re.compile(rb'sep=.|"?[A-Za-z_][\w ]*"?([,;\t]"?[A-Za-z_][\w ]*"?){1,1000}')
+
+
+def choose_splitter(input_format: str | None, encoding: str | None, *, has_key_separator: bool) -> Splitter:
+    """Return the splitter for the values of --format and --encoding."""
+    split = functools.partial(_READERS[input_format or LINES], encoding=encoding)
+    if input_format is not None:
+        return functools.partial(split_decompressed, split)
+    if has_key_separator or encoding == BINARY:
+        return split  # These options show that the user means lines.
+    return functools.partial(_split_with_warning, split)
+
+
+def _split_with_warning(split: Splitter, stream: Any) -> Iterator[tuple[int, bytes]]:
+    lines = split(stream)
+    for number, first_line in islice(lines, 1):
+        if likely := _likely_format(str(getattr(stream, "name", "")), first_line.strip()):
+            warn(
+                f"the input looks like {likely.upper()}, but each line becomes a record; use --format {likely} for one "
+                "JSON record per row, or keep this with --format lines"
+            )
+        yield number, first_line
+    yield from lines
+
+
+def _likely_format(file_name: str, first_line: bytes) -> str | None:
+    if _JSON_DOCUMENT.fullmatch(first_line):
+        return JSON
+    if file_name.lower().endswith((".csv", ".tsv")) or _CSV_HEADER.fullmatch(first_line):
+        return CSV
+    return None

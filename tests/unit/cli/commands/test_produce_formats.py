@@ -1,0 +1,178 @@
+"""Files as people save them give the records of the clean file, or an error that names the row and the cause."""
+
+import gzip
+import io
+import json
+import tarfile
+
+import pytest
+from tests.harness.commands import invoke
+
+from strandline_cli.commands import produce_array, produce_csv
+from strandline_cli.commands.produce_formats import choose_splitter
+from strandline_cli.commands.produce_input import InputError, key_field_reader
+
+CLEAN = 'id,item,price\n007,"Tée ""XL""\nblue",19.90\n8,,5\n'
+RECORDS = ['{"id":"007","item":"Tée \\"XL\\"\\nblue","price":"19.90"}', '{"id":"8","item":"","price":"5"}']
+
+
+def split(data, input_format, encoding=None):
+    stream = io.BufferedReader(io.BytesIO(data.encode() if isinstance(data, str) else data))
+    return choose_splitter(input_format, encoding, has_key_separator=False)(stream)
+
+
+def records(data, input_format, encoding=None):
+    return [record.decode() for _, record in split(data, input_format, encoding)]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        CLEAN,
+        CLEAN.rstrip(),
+        *(CLEAN.replace(",", delimiter) for delimiter in (";", "\t", "|", ", ")),
+        *(CLEAN.replace("\n", ending) for ending in ("\r\n", "\r")),
+        "sep=:\n" + CLEAN.replace(",", ":"),
+        f"\n,,\n{CLEAN},,\n\n",
+        f"Orders\n{CLEAN}",
+        "Orders, May;;\n;;\n" + CLEAN.replace(",", ";"),
+        CLEAN.replace("price", " price ,,"),
+        CLEAN.replace("8,", "\ufeffid,item,price\n8,"),
+    ],
+)
+def test_a_spreadsheets_file_gives_the_clean_records(text, encoding):
+    assert records(text.encode(encoding), "csv") == RECORDS
+    assert records(gzip.compress(text.encode(encoding)), "csv") == RECORDS
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a;b\n1,5;2,5\n3,5;4,5\n", [{"a": "1,5", "b": "2,5"}, {"a": "3,5", "b": "4,5"}]),
+        ("name\n Ada\nname\n", [{"name": " Ada"}, {"name": "name"}]),
+        ("city,2026\nOslo, 3\n", [{"city": "Oslo", "2026": " 3"}]),
+        ("a,b\n", []),
+        ("", []),
+    ],
+)
+def test_cells_keep_their_text(text, expected):
+    assert list(map(json.loads, records(text, "csv"))) == expected
+
+
+def test_a_byte_order_mark_overrides_the_named_encoding():
+    assert records(CLEAN.encode("cp1252"), "csv", "cp1252") == RECORDS
+    assert records(CLEAN.encode("utf-8-sig"), "csv", "cp1252") == RECORDS
+
+
+@pytest.mark.parametrize(
+    ("input_format", "data", "row", "cause"),
+    [
+        ("csv", "a,b,a\n1,2,3\n", 1, "2 columns named 'a'"),
+        ("csv", "a,,c\n1,2,3\n", 2, "column 2, which has no name"),
+        ("csv", "a,,\n1,2,3\n4,5,6\n", 1, "name every column"),
+        ("csv", "People\nname,city\nAda,London\n", 1, "if it is a title"),
+        ("csv", f"Orders, May\n{CLEAN}", 2, "remove row 1 if it is a title"),
+        ("csv", "1,boots\n2,hat\n", 1, "begin the file with a header"),
+        ("csv", "a;b,c\nd;1,5\n", None, "sep=;"),
+        ("csv", f"{CLEAN}\n9,hat\n", 5, "has 2 cells"),
+        ("csv", f'{CLEAN}9,"hat,1\n10,cap,2\n', 4, "quote that is not closed"),
+        ("csv", CLEAN.encode("cp1252"), 2, "--encoding cp1252"),
+        ("csv", '[\n {"a": 1}]', None, "--format json"),
+        ("csv", b"PK\x03\x04\x14\0", None, "save the sheet as CSV"),
+        ("json", "[1,\n2,\n]", 3, "line 3: remove the comma"),
+        ("json", "[1,23", 2, "truncated"),
+        ("json", '[{},{"a":"b', 2, "truncated"),
+        ("json", "[{}", 2, "truncated"),
+        ("json", "[{} {}]", 2, "expected ','"),
+        ("json", "[1,NaN]", 2, "NaN is not a JSON number"),
+        ("json", '[{"a":1,"a":2}]', 1, "'a' twice"),
+        ("json", b'[1,"\xe9"]', 2, "--encoding cp1252"),
+        ("json", CLEAN, 1, "expected an array or an object"),
+        ("lines", gzip.compress(b"a\nb\n", mtime=0)[:-8], 3, "truncated"),
+        ("lines", gzip.compress(b"a\nb\n", mtime=0)[:-8] + bytes(8), None, "damaged gzip"),
+        (None, gzip.compress(b"a\n", mtime=0), None, "compressed with gzip; add --format"),
+    ],
+)
+def test_an_error_names_its_row_and_cause(input_format, data, row, cause):
+    with pytest.raises(InputError) as caught:
+        records(data, input_format)
+    message, number = caught.value.args
+    assert cause in message
+    assert number == row
+
+
+def test_a_tar_archive_is_not_sent_as_lines():
+    with pytest.raises(InputError, match="tar archive"):
+        records(gzip.compress(tarfile.TarInfo("orders.csv").tobuf()), "lines")
+
+
+def test_json_keeps_its_digits_wherever_a_block_ends(monkeypatch):
+    rows = ["19.90", "-1E+400", "1" * 40, "null", '{"a":[true,-0.0,"],\\"' + "é" * 30 + '"]}', "[]"]
+    text = "\ufeff[\r\n " + " ,\r\n ".join(rows) + '] []\n{"b": "\\ud83d\\ude00"}'
+    for size in range(1, len(text) + 1):
+        monkeypatch.setattr(produce_array, "_BLOCK_CHARACTERS", size)
+        assert records(text, "json") == [*rows, '{"b":"😀"}']
+
+
+@pytest.mark.parametrize(
+    ("input_format", "start", "row"), [("csv", b"a,b\n", b"1,2\n"), ("json", b"[", b"{},")]
+)
+def test_a_file_is_read_as_its_rows_are_needed(input_format, start, row):
+    stream = io.BufferedReader(io.BytesIO(start + row * 1_000_000))
+    next(choose_splitter(input_format, None, has_key_separator=False)(stream))
+    assert stream.tell() < 100_000
+
+
+def test_a_row_without_an_end_reaches_a_limit(monkeypatch):
+    monkeypatch.setattr(produce_csv, "MAX_ROW_CHARACTERS", 1 << 20)
+    monkeypatch.setattr(produce_array, "MAX_ROW_CHARACTERS", 1 << 20)
+    for input_format, text in (("csv", 'a\n"' + f"{'x' * 999}\n" * 3000), ("json", '["' + "x" * 3_000_000)):
+        with pytest.raises(InputError, match="longer than 1 MiB"):
+            records(text, input_format)
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("[\n1\n]", "--format json"),
+        ('[{"a":1}]', "--format json"),
+        ('{"a": 1,\n"b": 2}', "--format json"),
+        (CLEAN, "--format csv"),
+        ('{"a":1,"b":2}', ""),
+        ("[INFO] started,", ""),
+        ("Hello, world", ""),
+    ],
+)
+def test_without_a_format_lines_are_sent_and_a_document_causes_a_warning(text, advice, capsys):
+    assert records(text, None) == records(text, "lines") == text.splitlines()
+    warnings = capsys.readouterr().err
+    assert advice in warnings
+    assert warnings.count("warning") == bool(advice)
+
+
+def test_an_object_that_wraps_the_rows_causes_a_warning(capsys):
+    assert records('{"orders": [{}]}', "json") == ['{"orders":[{}]}']
+    assert "jq -c '.orders[]'" in capsys.readouterr().err
+
+
+def test_the_key_comes_from_a_field():
+    parse = key_field_reader("id", [])
+    assert parse(b'{"id": "007"}')[:2] == (b'{"id": "007"}', b"007")
+    assert parse(b'{"id": 1.10}').key == b"1.10"
+    for line, cause in (
+        (b'{"Id":1}', "it has Id"),
+        (b'{"id":null}', "empty"),
+        (b"[]", "object"),
+        (b"a,b", "--format"),
+    ):
+        with pytest.raises(InputError, match=cause):
+            parse(line)
+
+
+@pytest.mark.parametrize(
+    "options", ["--whole-file", "--json", "-K :", "--encoding binary", "--key-field a -k b"]
+)
+def test_contradicting_options_are_rejected(options, tmp_path):
+    result = invoke("produce", "orders", "--format", "csv", *options.split(), folder=tmp_path)
+    assert (result.exit_code, "remove" in result.stderr) == (2, True)
