@@ -7,7 +7,7 @@ For example, a transaction with three records takes the offsets 0 to 3, because 
 at offset 3 has received everything, although the end offset is 4. `lags` reads offset 3, finds no record, and reports 0.
 
 `locate` finds the last records of a partition in the same way. `find_older` and `sample_keys` examine timestamps and
-keys. All of them read through `_scan`.
+keys, and `sample_counts` counts for a list of topics. All of them read through `_scan`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import time
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -56,6 +56,13 @@ _SCAN_SETTINGS: Final = {
     "max.partition.fetch.bytes": 128 << 10,
     "queued.max.messages.kbytes": 8 << 10,
 }
+_SAMPLE_BYTES: Final = 1 << 20
+"""If this much of a topic has a record at every offset, `sample_counts` assumes the same of the rest."""
+_SAMPLE_SETTINGS: Final = {
+    **_SCAN_SETTINGS,
+    "isolation.level": "read_committed",
+    "queued.max.messages.kbytes": _SAMPLE_BYTES >> 10,
+}
 
 
 def _scan(
@@ -63,12 +70,15 @@ def _scan(
     ranges: Mapping[Partition, range],
     visit: Callable[[Partition, int, Message], bool],
     timeout_s: float,
+    *,
+    stops_whole_topic: bool = False,
 ) -> Iterator[Partition]:
     """Read a range of offsets in each partition, and call `visit` with partition, offset and message of each record.
 
     `visit` returns whether it wants more records of that partition. This generator yields each partition whose range
     was read completely, and it reads only while the caller iterates. It raises ClickException for a permanent error, or
-    if no partition makes progress for `timeout_s`.
+    if no partition makes progress for `timeout_s`. With `stops_whole_topic`, the result of `visit` applies to all
+    partitions of the record's topic.
     """
     from confluent_kafka import TopicPartition
 
@@ -99,7 +109,11 @@ def _scan(
         if not is_partition_end and offset < stop:
             wants_more = visit(partition, offset, message)
         is_complete = is_partition_end or offset + 1 >= stop
-        if is_complete or not wants_more:
+        if stops_whole_topic and not wants_more:
+            stopped = {(topic, number) for topic, number in pending if topic == message.topic()}
+            pending -= stopped
+            consumer.incremental_unassign([TopicPartition(*assigned) for assigned in stopped])
+        elif is_complete or not wants_more:
             pending.remove(partition)
             consumer.incremental_unassign([TopicPartition(*partition)])
         if is_complete:
@@ -231,6 +245,71 @@ def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Parti
     with target.consumer({**_SCAN_SETTINGS, "isolation.level": "read_committed"}) as consumer:
         list(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
     return digests
+
+
+def sample_counts(
+    target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
+) -> dict[Partition, int]:
+    """Return the number of records in each range, and download little. Raises ClickException.
+
+    Most topics have a record at every offset, so reading them only confirms the length of the range. A topic is therefore
+    read beyond `_SAMPLE_BYTES` only if an offset without a record was found. Offsets that are not read count as records.
+    """
+    readable_topics = permitted_topics(admin, {topic for topic, _ in ranges}, "READ")
+    readable = [(topic, number) for topic, number in ranges if topic in readable_topics]
+    stable_ranges = {
+        partition: range(ranges[partition].start, min(ranges[partition].stop, stable_offset))
+        for partition, stable_offset in known_offsets(admin, readable, "latest", committed=True).items()
+    }
+    sample = _Sample(ranges)
+    if not stable_ranges:
+        return sample.record_counts
+    with target.consumer(_SAMPLE_SETTINGS) as consumer:
+        try:
+            for partition in _scan(
+                consumer, stable_ranges, sample.add, _LAG_TIMEOUT_S, stops_whole_topic=True
+            ):
+                sample.skip_to(partition, stable_ranges[partition].stop)
+        except click.ClickException as error:
+            click.echo(f"warning: counts may include transaction markers: {error.message}", err=True)
+    return sample.record_counts
+
+
+class _Sample:
+    """What `sample_counts` has read so far."""
+
+    def __init__(self, ranges: Mapping[Partition, range]) -> None:
+        self.record_counts = {partition: len(offsets) for partition, offsets in ranges.items()}
+        """The length of each range, minus the offsets that were found to have no record."""
+        self._next_offsets = {partition: offsets.start for partition, offsets in ranges.items()}
+        self._topics_with_gaps: set[str] = set()
+        self._bytes_by_topic: Counter[str] = Counter()
+        self._bytes_left = _LAG_BYTES
+        # Each topic may read a share of `_LAG_RECORDS` for each of its partitions.
+        self._records_left: Counter[str] = Counter()
+        for topic, _ in ranges:
+            self._records_left[topic] += max(_LAG_RECORDS // len(ranges), 1)
+
+    def skip_to(self, partition: Partition, offset: int) -> None:
+        """Note that there is no record between the last one that was read and `offset`."""
+        topic, _ = partition
+        if offset > self._next_offsets[partition]:
+            self.record_counts[partition] -= offset - self._next_offsets[partition]
+            self._next_offsets[partition] = offset
+            self._topics_with_gaps.add(topic)
+
+    def add(self, partition: Partition, offset: int, message: Message) -> bool:
+        """Note a record, and return whether to read more of its topic."""
+        topic, _ = partition
+        self.skip_to(partition, offset)
+        self._next_offsets[partition] = offset + 1
+        size = len(message) + len(message.key() or b"")
+        self._bytes_by_topic[topic] += size
+        self._bytes_left -= size
+        self._records_left[topic] -= 1
+        if self._bytes_left <= 0 or self._records_left[topic] <= 0:
+            return False
+        return topic in self._topics_with_gaps or self._bytes_by_topic[topic] <= _SAMPLE_BYTES
 
 
 def lags(

@@ -25,7 +25,7 @@ import click
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import TIMEOUT_S, Target
-from strandline_cli.client.counting import lags
+from strandline_cli.client.counting import lags, sample_counts
 from strandline_cli.client.lookups import find_topic, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import UnknownTopicError, explain, failed, result_of
@@ -145,12 +145,17 @@ def count_records(
 def count_topics(
     target: Target, admin: AdminClient, names: Iterable[str], timeout_s: float
 ) -> dict[str, int]:
-    """Like `count_records`, for whole topics. A topic is omitted if it is hidden from the user or has unknown offsets.
+    """Like `count_records`, for whole topics, but read only a sample of a topic that has no gaps in its offsets.
 
+    A topic is omitted if it is hidden from the user or has unknown offsets.
     Raises ClickException if the controller does not respond within the timeout.
     """
     ranges = topic_ranges(admin, read_metadata(admin, timeout_s), names, timeout_s)
-    return _sum_by_topic(count_ranges(target, admin, ranges))
+    counts = {partition: len(offsets) for partition, offsets in ranges.items()}
+    short_ranges = {
+        partition: offsets for partition, offsets in ranges.items() if 0 < len(offsets) <= MAX_COUNTED_OFFSETS
+    }
+    return _sum_by_topic(counts | sample_counts(target, admin, short_ranges))
 
 
 def _sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
