@@ -171,3 +171,19 @@ def test_the_console_shows_topics_records_groups_and_acls(run, server):
             assert "problem" not in get("acls")
         finally:
             console.terminate()
+
+
+def test_records_are_loaded_and_deleted(run, server):
+    run("produce loaded --format csv", "id;item\n1;boots\n2;hat\n")
+    run("groups reset unread --topic loaded --to beginning")
+    assert "no records to delete" in run("topics delete-records loaded --before 1h")
+    assert "group unread loses up to 1 record " in run("topics delete-records loaded --before 1")
+    assert run("consume loaded") == '{"id":"2","item":"hat"}\n'
+    producer = Producer({"bootstrap.servers": server, "transactional.id": "loading"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("loaded", b"open")
+    assert producer.flush(60) == 0
+    assert "open transaction" in run("topics delete-records loaded --before end", status=1)
+    producer.abort_transaction(60)
+    assert "is internal" in run("topics delete-records __consumer_offsets --before end", status=1)

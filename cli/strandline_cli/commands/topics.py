@@ -41,7 +41,7 @@ from strandline_cli.client.lookups import all_topics, find_topic
 from strandline_cli.client.name_arguments import names_argument
 from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.results import NoResponseError, UnknownTopicError, result_of
-from strandline_cli.commands import topic_contents, topic_copy
+from strandline_cli.commands import topic_contents, topic_copy, topic_delete_records
 from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes, preview_deletion
 from strandline_cli.commands.words import Commands
 from strandline_cli.kafka.settings import user_of
@@ -180,6 +180,7 @@ def topics() -> None:
 
 
 topics.add_command(topic_copy.copy)
+topics.add_command(topic_delete_records.delete_records)
 
 
 # -- queries ------------------------------------------------------------------------------------------------------------
@@ -192,8 +193,9 @@ topics.add_command(topic_copy.copy)
 def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     """List all topics, or the named topics.
 
-    RECORDS is counted as in `describe`, for a list of up to 1,000 partitions. SIZE is one copy of the log with its
-    part in the bucket, rounded to two digits; the console instead adds up all replicas on the volumes.
+    RECORDS is shown for a list of up to 1,000 partitions. Above 1 MiB, it may include transaction markers and compacted
+    records; `describe` reads more of a topic. SIZE is one copy of the log with its part in the bucket, rounded to two
+    digits; the console instead adds up all replicas on the volumes.
     """
     if target.server:
         _list_remote(target, names, output)

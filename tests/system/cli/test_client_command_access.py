@@ -164,7 +164,13 @@ def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup:
     run("member", "groups reset own --to -1")
     run("tuner", "topics alter plain --config retention.ms=30d")
     run("tuner", "groups alter own --unset share.isolation.level")
-    for line in ("topics create new", "topics delete new", "groups delete own"):
+    assert invoke(
+        *["topics", "delete-records", "plain", "--before", "end"], "--properties", setup.properties("reader")
+    ).stderr.endswith("needs the permission Delete on the topic\n")
+    run("owner", "topics create new")
+    setup.run("produce new", "a\n")
+    assert "before offset 1 deleted" in run("owner", "topics delete-records new --before end")
+    for line in ("topics delete new", "groups delete own"):
         run("owner", line)
     run("member", "groups reset own --type share --topic plain --to 1")
     assert json.loads(run("watcher", "groups list own -o json"))["lag"] == 2

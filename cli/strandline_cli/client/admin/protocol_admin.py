@@ -58,6 +58,7 @@ _VERSIONS: Final = {
     ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),
     ApiKey.OFFSET_FETCH: range(8, 9),
     ApiKey.OFFSET_DELETE: range(1),
+    ApiKey.DELETE_RECORDS: range(3),
     ApiKey.DELETE_ACLS: range(1, 4),
     ApiKey.DESCRIBE_CLIENT_QUOTAS: range(2),
     ApiKey.ALTER_CLIENT_QUOTAS: range(2),

@@ -1,0 +1,201 @@
+"""Loading files, counting their records, and deleting them again, against a real broker."""
+
+import json
+import shlex
+import time
+
+import pytest
+from confluent_kafka import Producer
+from tests.harness.commands import invoke, run_on_terminal
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import wait_for
+
+from strandline_broker.errors import ErrorCode
+from strandline_cli.client import counting
+from strandline_cli.client.admin import record_deletion
+from strandline_cli.commands import topic_delete_records
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with DevCluster(tmp_path_factory.mktemp("records") / "data") as cluster:
+        yield cluster.bootstrap
+
+
+@pytest.fixture(scope="module")
+def run(server):
+    def run(line, stdin="", status=0):
+        result = invoke(*shlex.split(line), stdin=stdin, STRANDLINE_SERVER=server)
+        assert result.exit_code == status, result.output
+        return result.output
+
+    return run
+
+
+def create_filled(run, topic, options=""):
+    run(f"topics create {topic} -p 2 {options}")
+    run(f"produce {topic} -p 0 -k key", "a\nb\nc\n")
+    run(f"produce {topic} -p 1 -k key", "d\n")
+
+
+def values(run, topic):
+    return "".join(sorted(line for line in run(f"consume {topic}").splitlines() if len(line) == 1))
+
+
+def at_prompt(monkeypatch, action):
+    monkeypatch.setattr(topic_delete_records, "is_interactive", lambda: True)
+    monkeypatch.setattr("click.confirm", lambda *_, **__: action())
+
+
+def test_a_failed_load_names_its_row_and_can_be_deleted(run):
+    output = run("produce rows --format csv --key-field id", 'id;item\n07;"a\nb"\n\n8\n9;c\n', status=1)
+    assert "row 4 has 1 cell" in output
+    assert "(1 record written to rows)\n  written: everything up to and including row 2\n" in output
+    assert run("consume rows --show key") == '07\t{"id":"07","item":"a\\nb"}\n'
+    run("topics delete-records rows --before end")
+    run("produce rows --format json", '[\n{"price": 19.90}\n]')
+    assert run("consume rows") == '{"price":19.90}\n'
+
+
+def test_the_preview_shows_offsets_and_groups_and_only_consent_deletes(run, server):
+    create_filled(run, "shown", "-c cleanup.policy=compact,delete -c min.compaction.lag.ms=1h")
+    run("groups reset behind --topic shown --to 1")
+    run("groups reset workers --type share --topic shown --to beginning")
+    run("groups reset finished --topic shown --to end")
+    command = "topics delete-records shown -p 0 --before 2"
+    preview = run(f"{command} --dry-run")
+    assert preview.splitlines()[1].split() == ["0", "0-1", "2", "2-2"]
+    assert "group behind loses up to 1 record " in preview
+    assert "group workers loses up to 2 records" in preview
+    assert "finished" not in preview
+    assert "loses its current value" in preview
+    for typed, status, remaining in ((b"\n", 1, "abcd"), (b"y\n", 0, "cd")):
+        assert run_on_terminal(*command.split(), "--server", server, typed=typed)[0] == status
+        assert values(run, "shown") == remaining
+    assert "no records to delete" in run(command)
+    assert "is internal" in run("topics delete-records __consumer_offsets --before end", status=1)
+
+
+def test_a_doubtful_position_deletes_nothing(run):
+    create_filled(run, "doubt")
+    for options, status, cause in (
+        ("", 2, "--before"),
+        ("--before 1", 2, "add --partition"),
+        ("--before -1 -p 0", 2, "negative"),
+        ("--before 2 -p 0 -p 1", 1, "after the end of doubt-1"),
+        ("--before 1700000000000", 2, "looks like the time"),
+        ("--before 2999-01-01", 2, "future"),
+        ("--before end -p 2", 1, "no partition 2"),
+        ("--before end -p 0 1", 2, "repeat -p"),
+        ("--before beginning", 0, "no records to delete"),
+    ):
+        assert cause in run(f"topics delete-records doubt {options}", status=status)
+    assert values(run, "doubt") == "abcd"
+
+
+def test_compacted_and_mirrored_topics_are_rejected(run):
+    run("topics create compacted -c cleanup.policy=compact")
+    assert "tombstone" in run("topics delete-records compacted --before end", status=1)
+    run(f"topics create mirrored -c mirror.source=other/{'A' * 22}")
+    assert "in its source" in run("topics delete-records mirrored --before end", status=1)
+
+
+def test_a_time_never_deletes_a_newer_record(run):
+    run("topics create timed -p 2")
+    for partition, ages_h in enumerate(({"a": 5, "b": 1, "c": 4}, {"d": 5})):
+        rows = [
+            {"value": value, "timestamp": int(time.time() - age_h * 3600) * 1000}
+            for value, age_h in ages_h.items()
+        ]
+        run(f"produce timed -p {partition} --format json --json", json.dumps(rows))
+    assert "older records stay, as in timed-0 at offset 2" in run("topics delete-records timed --before 2h")
+    assert values(run, "timed") == "bc"
+
+
+def test_an_open_transaction_keeps_its_records(run, server):
+    create_filled(run, "open")
+    producer = Producer({"bootstrap.servers": server, "transactional.id": "open", "log_level": 0})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("open", b"e", partition=0)
+    assert producer.flush(60) == 0
+    assert "transaction begins in open-0 at offset 3" in run(
+        "topics delete-records open --before end", status=1
+    )
+    run("topics delete-records open -p 0 --before 3")
+    producer.commit_transaction(60)
+    wait_for(lambda: values(run, "open") == "de")
+    assert run("topics list open").split()[-1] == "2", "the marker is not a record"
+
+
+def test_records_that_arrive_during_the_prompt_are_kept(run, monkeypatch):
+    create_filled(run, "busy")
+    at_prompt(monkeypatch, lambda: run("produce busy -p 0", "e\n"))
+    run("topics delete-records busy --before end")
+    assert values(run, "busy") == "e"
+
+
+def test_a_topic_that_is_replaced_during_the_prompt_is_kept(run, monkeypatch):
+    def replace():
+        run("topics delete replaced")
+        create_filled(run, "replaced")
+
+    create_filled(run, "replaced")
+    at_prompt(monkeypatch, replace)
+    assert "created again" in run("topics delete-records replaced --before end", status=1)
+    assert values(run, "replaced") == "abcd"
+
+
+@pytest.mark.parametrize(
+    ("topic", "errors", "outcome"),
+    [
+        ("moved", [ErrorCode.NOT_LEADER_OR_FOLLOWER], None),
+        ("rejected", [ErrorCode.POLICY_VIOLATION], "not deleted"),
+        ("unknown", [ErrorCode.REQUEST_TIMED_OUT, ErrorCode.POLICY_VIOLATION], "may be deleted"),
+    ],
+)
+def test_a_failed_partition_is_retried_or_gets_the_command_that_finishes_it(
+    run, monkeypatch, topic, errors, outcome
+):
+    request, remaining_errors = record_deletion.request_deletion, list(errors)
+
+    def fail_second_partition(protocol, leader, starts):
+        if not remaining_errors:
+            return request(protocol, leader, starts)
+        return request(protocol, leader, {**starts, (topic, 1): 0}) | {(topic, 1): remaining_errors.pop(0)}
+
+    create_filled(run, topic)
+    monkeypatch.setattr(record_deletion, "request_deletion", fail_second_partition)
+    output = run(f"topics delete-records {topic} --before end", status=1 if outcome else 0)
+    assert f"{topic}-0: records before offset 3 deleted" in output
+    run(f"produce {topic} -p 1", "e\n")
+    if outcome:
+        assert f"{topic}-1: {outcome}: " in output
+        assert values(run, topic) == "de"
+        run(output.rpartition("  strandline ")[2])
+    assert values(run, topic) == "e"
+
+
+def test_a_list_reads_a_large_topic_only_if_its_offsets_have_gaps(run, server, monkeypatch):
+    run("topics create large -p 10")
+    run("produce large -X sticky.partitioning.linger.ms=0", f"{'x' * 200_000}\n" * 30)
+    run("topics create marked -p 1")
+    producer = Producer({"bootstrap.servers": server, "transactional.id": "marked", "log_level": 0})
+    producer.init_transactions(60)
+    for _ in range(10):
+        producer.begin_transaction()
+        producer.produce("marked", bytes(200_000))
+        producer.commit_transaction(60)
+    add, topics_read = counting._Sample.add, []
+
+    def add_and_note(sample, partition, offset, message):
+        topics_read.append(message.topic())
+        return add(sample, partition, offset, message)
+
+    monkeypatch.setattr(counting._Sample, "add", add_and_note)
+    assert [line.split()[-1] for line in run("topics list large marked").splitlines()] == [
+        "RECORDS",
+        "30",
+        "10",
+    ]
+    assert topics_read.count("large") == 6
