@@ -68,7 +68,7 @@ MAX_WAITING_BYTES: Final = 128 << 20
 """Most bytes of unfinished requests, across all clients."""
 MAX_AUDITED: Final = 10_000
 """How many pairs of connection and topic are remembered as audited. A forgotten pair only costs another audit line."""
-_SLICE_S: Final = 0.002
+_STEP_S: Final = 0.002
 """Time after which a request yields to the event loop between two partitions."""
 
 
@@ -202,7 +202,7 @@ class AppendMirroredHandler:
     ) -> None:
         """Write the batches of all partitions, and wait for their commits. Each append receives its own error."""
         now = self._broker.clock.monotonic
-        deadline, slice_end = now() + timeout_s, now() + _SLICE_S
+        deadline, step_end = now() + timeout_s, now() + _STEP_S
         for append in appends:
             try:
                 append.partition = self._authorized_partition(connection, append.request)
@@ -211,9 +211,9 @@ class AppendMirroredHandler:
                 append.error = error
             if append.has_written:
                 self._audit(connection.actor._replace(client_id=header.client_id), append)
-            if now() >= slice_end:
+            if now() >= step_end:
                 await asyncio.sleep(0)
-                slice_end = now() + _SLICE_S
+                step_end = now() + _STEP_S
         commits = [append.committed for append in appends if append.committed is not None]
         unfinished = [commit for commit in commits if not commit.done()]
         if unfinished:

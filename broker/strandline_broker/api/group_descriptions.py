@@ -21,7 +21,7 @@ from strandline_broker.machine import Body
 from strandline_broker.wire.cold import encode_row
 from strandline_cluster.acl import ResourceType
 
-_SLICE_WORK = 3_000
+_STEP_WORK = 3_000
 """The estimated microseconds of work after which the generator yields."""
 _MEMBER_WORK_US = 12
 """The estimated cost of encoding one member. Every four topics that it subscribes to add a microsecond."""
@@ -60,7 +60,7 @@ def _describe_group(
         members, work_us = [], 0
         authorized_topics: set[str] = set()
         for member in group["members"]:
-            if work_us >= _SLICE_WORK:
+            if work_us >= _STEP_WORK:
                 work_us = 0
                 yield
             for topic in _assigned_topics(member):

@@ -6,9 +6,9 @@ the partition's leader, it must rebuild the shard before it serves requests. It 
 from the object storage bucket, it also *aligns* the log, which means that it appends the offsets that only the bucket
 has.
 
-*Replay.* A worker thread reads the log. Decoding and replay run on the event loop in slices of 2 ms, because a thread would
+*Replay.* A worker thread reads the log. Decoding and replay run on the event loop in steps of 2 ms, because a thread would
 hold the GIL for 5 ms at a time. The garbage collector is paused meanwhile, because each full collection would scan
-everything loaded so far and take longer than ten slices. After a large load, the loaded objects are frozen.
+everything loaded so far and take longer than ten steps. After a large load, the loaded objects are frozen.
 
 *Alignment.* The offsets topic is compacted and not tiered, so the bucket holds only snapshots of committed offsets (design
 section 7.1). A restored partition starts with an empty log, and the newest snapshot is appended as offset commits before
@@ -63,7 +63,7 @@ KeyValue: TypeAlias = tuple[bytes, bytes]
 """Key and value of a record that is not in the log yet."""
 
 # How long replay runs before it lets other tasks use the event loop.
-SLICE_S = 0.002
+STEP_S = 0.002
 # How much of the log the worker thread reads at a time.
 CHUNK_BYTES = 1 << 20
 # Records between two clock checks.
@@ -91,7 +91,7 @@ async def replay_log(
 
     Stops early if `is_current()` is false after a pause. Raises KafkaError, OSError, and ValueError for a malformed record.
     """
-    slicer = _TimeSlicer()
+    step_timer = _StepTimer()
     offset, end = log.start_offset, log.end_offset
     while offset < end:
         part = await log.read_for_task(offset, CHUNK_BYTES, end)
@@ -111,22 +111,22 @@ async def replay_log(
                 raise KafkaError(
                     ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: corrupt batch at {header.base_offset}"
                 )
-            await _replay_batch(machine, header, batch, offset, slicer)
+            await _replay_batch(machine, header, batch, offset, step_timer)
             if not is_current():
-                return slicer.records
+                return step_timer.records
             offset = header.next_offset
         if offset == chunk_offset:
             log.report_damage(offset)
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: no whole batch at {offset}")
-        await slicer.wait()
-    if slicer.records >= _MANY_RECORDS:
+        await step_timer.wait()
+    if step_timer.records >= _MANY_RECORDS:
         # Exclude the loaded objects from later garbage collections, which would otherwise scan all of them.
         gc.freeze()
-    return slicer.records
+    return step_timer.records
 
 
 async def _replay_batch(
-    machine: Replayed, header: BatchHeader, batch: memoryview, start: int, slicer: _TimeSlicer
+    machine: Replayed, header: BatchHeader, batch: memoryview, start: int, step_timer: _StepTimer
 ) -> None:
     """Pass a batch's transaction marker, or its records from offset `start` on, to the state machine."""
     producer_id = header.producer_id if header.is_transactional else -1
@@ -145,29 +145,29 @@ async def _replay_batch(
                 timestamp_ms=record.timestamp,
                 producer_id=producer_id,
             )
-        if slicer.count_record():
-            await slicer.wait()
+        if step_timer.count_record():
+            await step_timer.wait()
 
 
-class _TimeSlicer:
-    """Yields to the event loop whenever a time slice is used up."""
+class _StepTimer:
+    """Yields to the event loop whenever a step's time is used up."""
 
     __slots__ = ("_end", "_loop", "records")
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._end = self._loop.time() + SLICE_S
+        self._end = self._loop.time() + STEP_S
         self.records = 0
 
     def count_record(self) -> bool:
-        """Count one replayed record, and return whether the time slice is used up."""
+        """Count one replayed record, and return whether the step's time is used up."""
         self.records += 1
         return self.records % _STRIDE == 0 and self._loop.time() >= self._end
 
     async def wait(self) -> None:
-        """Yield to the event loop and start a new slice."""
+        """Yield to the event loop and start a new step."""
         await asyncio.sleep(0)
-        self._end = self._loop.time() + SLICE_S
+        self._end = self._loop.time() + STEP_S
 
 
 class OffsetAlignments(Generic[M]):

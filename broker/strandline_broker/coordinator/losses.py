@@ -63,7 +63,7 @@ _RECORDS_PER_BATCH: Final = 25
 """Keeps a batch below 1 MiB even if every group id has the greatest length."""
 _MAX_BATCHES: Final = 40
 """Batches that one check appends to a shard."""
-_SLICE: Final = 250
+_ITEMS_PER_STEP: Final = 250
 """Offsets that are processed before other tasks may run."""
 
 _Item = TypeVar("_Item")
@@ -364,8 +364,8 @@ def _query(check: Check, timestamp: int) -> Query:
 
 
 async def _paced(items: Iterable[_Item]) -> AsyncIterator[_Item]:
-    """Yield the items, and let other tasks run after each slice."""
+    """Yield the items, and let other tasks run after each step."""
     for number, item in enumerate(items, 1):
         yield item
-        if number % _SLICE == 0:
+        if number % _ITEMS_PER_STEP == 0:
             await asyncio.sleep(0)

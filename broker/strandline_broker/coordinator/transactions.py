@@ -24,7 +24,7 @@ import logging
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.coordinator.commit_hold import CommitHold
+from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
@@ -97,7 +97,7 @@ class TransactionCoordinator:
         self._topic_request: asyncio.Task[None] | None = None
         self.outcomes = Counter({"commit": 0, "abort": 0})
         """A metric: the decisions whose markers this broker began to send, even if a former coordinator made them."""
-        self.hold = CommitHold(loop)
+        self.commit_pause = CommitPause(loop)
         """Delays commit requests while a restore point is taken."""
         self.markers = MarkerSender(
             own_id,

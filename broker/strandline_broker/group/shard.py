@@ -78,10 +78,10 @@ from strandline_tiered.formats.offsets_snapshot import Groups
 EXPIRY: TimerKey = ("expiry",)
 #: The timer that continues to remove the offsets of deleted topics.
 DELETED_TOPICS: TimerKey = ("deleted-topics",)
-#: Both jobs run in *slices*: one input writes about this many records and visits at most this many groups, and then sets
+#: Both jobs run in steps: one input writes about this many records and visits at most this many groups, and then sets
 #: its timer to fire again at once. That keeps batches small and lets requests run in between.
-_SLICE_RECORDS = 500
-_SLICE_GROUPS = 200
+_STEP_RECORDS = 500
+_STEP_GROUPS = 200
 #: Limit on the responses that wait for one append. It is reached only if clients keep retrying while nothing commits.
 _MAX_WAITING_REPLIES = 50_000
 #: The shard proves this many times per session timeout that it can still commit. See `_confirm_leadership`.
@@ -740,15 +740,15 @@ class GroupShard:
         return self._finish(out)
 
     def _sweep(self, out: Outbox) -> None:
-        """Expire the offsets of the next slice of groups, and delete the groups that have neither members nor offsets.
+        """Expire the offsets of the next step of groups, and delete the groups that have neither members nor offsets.
 
         A sweep begins with the ids of all groups in `_to_sweep`, and ends when that queue is empty. Share groups never
         expire, so they only forget the topics that were purged.
         """
         if not self._to_sweep:
             self._to_sweep.extend(self._groups.ids())
-        for _ in range(min(_SLICE_GROUPS, len(self._to_sweep))):
-            if len(out.effects.records) >= _SLICE_RECORDS:
+        for _ in range(min(_STEP_GROUPS, len(self._to_sweep))):
+            if len(out.effects.records) >= _STEP_RECORDS:
                 break
             group = self._groups.get(self._to_sweep.popleft())
             if group is None:
@@ -756,11 +756,11 @@ class GroupShard:
             if isinstance(group, ShareGroup):
                 lifecycle.forget_purged(group, out)
                 continue
-            has_no_offsets = offsets.expire_group(group, self._offsets, _SLICE_RECORDS, out)
+            has_no_offsets = offsets.expire_group(group, self._offsets, _STEP_RECORDS, out)
             if has_no_offsets and group.is_empty:
                 self._groups.delete(group, out)
-            elif len(out.effects.records) >= _SLICE_RECORDS:
-                # The batch is full, and the group may have more expired offsets. The next slice starts with it again.
+            elif len(out.effects.records) >= _STEP_RECORDS:
+                # The batch is full, and the group may have more expired offsets. The next step starts with it again.
                 self._to_sweep.appendleft(group.group_id)
                 out.when_failed(partial(self._skip_in_sweep, group.group_id))
         self._arm_sweep(out)
@@ -772,12 +772,12 @@ class GroupShard:
             self._arm_sweep(out)
 
     def _arm_sweep(self, out: Outbox) -> None:
-        """Schedule the next slice at once, or the next sweep after the check interval if this sweep is finished."""
+        """Schedule the next step at once, or the next sweep after the check interval if this sweep is finished."""
         out.arm(EXPIRY, 0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
 
     def _remove_offsets_of_deleted_topics(self, out: Outbox) -> None:
-        """Write the next slice of tombstones for the offsets of deleted topics."""
-        while self._keys_of_deleted_topics and len(out.effects.records) < _SLICE_RECORDS:
+        """Write the next step of tombstones for the offsets of deleted topics."""
+        while self._keys_of_deleted_topics and len(out.effects.records) < _STEP_RECORDS:
             key = self._keys_of_deleted_topics.popleft()
             # A client may since have committed for a new topic with the same name.
             if self._offsets.belongs_to_deleted_topic(key, self._deleted_topics):

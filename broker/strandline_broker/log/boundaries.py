@@ -7,16 +7,16 @@ This is called *offloading*. Such a log has two start offsets, whereas an untier
         |-- only in the bucket --|-- in the bucket and here --|-- only here --|
 
 If objects in the bucket turn out to be missing or damaged, the local copies may be the last good ones. The leader then
-declares a *hold*, which is a range of offsets that no replica may delete from its disk (design section 7.9).
+declares a *guarded range* of offsets, which no replica may delete from its disk (design section 7.9).
 
-A wrong boundary loses records, so only `Boundaries` moves a start offset or a hold, and only it writes their files. A
-thread does the writing. Until it has finished, a new start offset is only *wanted*, and the old one stays in effect:
+A wrong boundary loses records, so only `Boundaries` moves these boundaries, and only it writes their files.
+A thread does the writing. Until it has finished, a new start offset is only *wanted*, and the old one stays in effect:
 
 | boundary | file | a new value takes effect |
 |---|---|---|
 | local start | `log-start-offset` | when it is durable, except in a reset (see `reset_local_start`) |
 | log start of a tiered log | `tier-log-start` | when it is durable. It never decreases |
-| holds of a tiered log | `tier-holds` | at once. The file exists without holds too, so that its loss is noticed |
+| guarded ranges of a tiered log | `tier-holds` | at once. The file exists without any too, so that its loss is noticed |
 
 The last two files are made durable before the local start moves. Otherwise a crash could leave a raised local start with
 no sign that the log is tiered, and the offloaded records would look deleted.
@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.evidence import Bounds
-from strandline_broker.log.small_files import HOLDS, LOCAL_START, TIER_START
+from strandline_broker.log.small_files import GUARDED_RANGES, LOCAL_START, TIER_START
 from strandline_broker.wire.fetch_tags import NO_GUARD
 
 if TYPE_CHECKING:
@@ -54,19 +54,19 @@ T = TypeVar("T")
 
 def initial_tier_files() -> dict[str, bytes]:
     """Return the names and contents of the files that make a new, empty log a tiered one."""
-    return {TIER_START.name: TIER_START.encode(0), HOLDS.name: HOLDS.encode(())}
+    return {TIER_START.name: TIER_START.encode(0), GUARDED_RANGES.name: GUARDED_RANGES.encode(())}
 
 
 class LogTier:
     """The state that only a tiered log has.
 
-    Only `Boundaries` may set `log_start`, `wanted_start`, `guard` and `held_from`. The other fields track the deletion of
-    uploaded segments from the local disk, and none of them survives a restart.
+    Only `Boundaries` may set `log_start`, `wanted_start`, `guard` and `guarded_from`. The other fields track the deletion
+    of uploaded segments from the local disk, and none of them survives a restart.
     """
 
     __slots__ = (
         "guard",
-        "held_from",
+        "guarded_from",
         "log_start",
         "offload_below",
         "sweep_at_ms",
@@ -82,9 +82,9 @@ class LogTier:
         self.wanted_start = log_start
         """The log start once all queued writes have finished."""
         self.guard = NO_GUARD
-        """The leader's limits on local deletion: the holds, and how far it has checked the objects."""
-        self.held_from = LONG_MAX
-        """The start of the first hold that ends above the local start, or LONG_MAX. Local deletion stops here."""
+        """The leader's limits on local deletion: the guarded ranges, and how far it has checked the objects."""
+        self.guarded_from = LONG_MAX
+        """The start of the first guarded range that ends above the local start, or LONG_MAX. Local deletion stops here."""
         self.tiered_through = 0
         """The offset below which the leader has confirmed that the bucket has the records, and allows local deletion."""
         self.wanted_check = 0
@@ -120,11 +120,11 @@ class LogTier:
     @property
     def deletable_end(self) -> int:
         """The offset below which local segments may be deleted, because they are tiered or below the log start."""
-        return max(min(self.tiered_through, self.held_from), self.log_start)
+        return max(min(self.tiered_through, self.guarded_from), self.log_start)
 
 
 class Boundaries:
-    """The start offsets and the holds of one log.
+    """The start offsets and the guarded ranges of one log.
 
     The methods do not wait for the disk. Each write is a *step* in the log's queue of `FileChanges`, which a thread runs.
     A failed write leaves the log online and its start offsets unchanged, unless a method states otherwise, because a log
@@ -174,7 +174,7 @@ class Boundaries:
         for file, on_disk, decided in (
             (LOCAL_START, evidence.local_start.value, bounds.local_start),
             (TIER_START, evidence.tier_start.value, bounds.tier_start),
-            (HOLDS, evidence.holds.value, bounds.holds),
+            (GUARDED_RANGES, evidence.guarded_ranges.value, bounds.guarded_ranges),
         ):
             if on_disk is not None and on_disk == decided:
                 self._stored[file] = on_disk
@@ -184,15 +184,15 @@ class Boundaries:
         """The local start once all queued writes have finished."""
         self.tier = LogTier(bounds.tier_start) if bounds.tier_start is not None else None
         """The state of tiering, or None if the log is not tiered."""
-        if self.tier is not None and bounds.holds:
-            self._use_guard(self.tier, NO_GUARD._replace(holds=bounds.holds))
+        if self.tier is not None and bounds.guarded_ranges:
+            self._use_guard(self.tier, NO_GUARD._replace(ranges=bounds.guarded_ranges))
 
     @property
     def current(self) -> Bounds:
         """The boundaries that are in effect."""
         if self.tier is None:
             return Bounds(self.local_start)
-        return Bounds(self.local_start, self.tier.log_start, self.tier.guard.holds)
+        return Bounds(self.local_start, self.tier.log_start, self.tier.guard.ranges)
 
     @property
     def is_moving(self) -> bool:
@@ -241,7 +241,7 @@ class Boundaries:
         """
         self.local_start = self.wanted_start = offset
         if self.tier is not None:
-            # `held_from` depends on the local start, so compute it again.
+            # `guarded_from` depends on the local start, so compute it again.
             self._use_guard(self.tier, self.tier.guard)
         self._changes.add(self._local_writer(offset), self._adopt_tier_start)
 
@@ -291,21 +291,23 @@ class Boundaries:
 
         def warn(error: OSError) -> None:
             logger.error(
-                "%s: cannot store the holds, so a restart may forget them: %s", self._directory, error
+                "%s: cannot store the guarded ranges, so a restart may forget them: %s",
+                self._directory,
+                error,
             )
 
-        former_holds = tier.guard.holds
+        former_ranges = tier.guard.ranges
         self._use_guard(tier, guard)
-        if guard.holds != former_holds:
+        if guard.ranges != former_ranges:
             self._changes.add(self._tier_writer(tier), self._adopt_tier_start, warn, background=True)
 
     def _use_guard(self, tier: LogTier, guard: DeletionGuard) -> None:
-        """Put `guard` into effect in memory, and derive from its holds where local deletion must stop."""
+        """Put `guard` into effect in memory, and derive from its ranges where local deletion must stop."""
         if guard != tier.guard:
             tier.sweep_at_ms = 0  # local retention must check the log again
         tier.guard = guard
-        tier.held_from = min(
-            (start for start, end in guard.holds if end > self.local_start), default=LONG_MAX
+        tier.guarded_from = min(
+            (start for start, end in guard.ranges if end > self.local_start), default=LONG_MAX
         )
 
     # -- files -----------------------------------------------------------------------------------------------
@@ -355,7 +357,7 @@ class Boundaries:
         return write
 
     def _tier_writer(self, tier: LogTier) -> Callable[[], None]:
-        """Return a job that writes the wanted log start and the latest holds. It skips a file that is up to date."""
+        """Return a job that writes the wanted log start and the latest guarded ranges. It skips unchanged files."""
         log_start = tier.wanted_start
 
         def write() -> None:
@@ -363,10 +365,10 @@ class Boundaries:
             # `tier-log-start` was lost.
             if log_start > self._stored.get(TIER_START, -1):
                 self._write(TIER_START, log_start)
-            holds = tier.guard.holds
-            if holds != self._stored.get(HOLDS):
-                self._stored.pop(HOLDS, None)  # the content is unknown after a failed write
-                self._write(HOLDS, holds)
+            ranges = tier.guard.ranges
+            if ranges != self._stored.get(GUARDED_RANGES):
+                self._stored.pop(GUARDED_RANGES, None)  # the content is unknown after a failed write
+                self._write(GUARDED_RANGES, ranges)
 
         return write
 

@@ -45,7 +45,7 @@ CLEANER_OFFSETS = "cleaner-offset-checkpoint"
 TopicPartition = tuple[str, int]
 AbortsBySegment = dict[int, int]
 """The number of entries in each transaction index, by the base offset of its segment."""
-Holds = tuple[tuple[int, int], ...]
+GuardedRanges = tuple[tuple[int, int], ...]
 """The offset ranges [start, end) that a tiered log must keep on its disk, because the bucket's copy is unusable."""
 
 
@@ -126,14 +126,14 @@ def decode_epochs(data: bytes) -> list[tuple[int, int]]:
     return [(epoch, start) for epoch, start in _decode_rows(data, 2)]
 
 
-def encode_holds(holds: Holds) -> bytes:
+def encode_guarded_ranges(ranges: GuardedRanges) -> bytes:
     """Encode a `tier-holds` file. Kafka does not read it, so it has a checksum even without entries."""
-    return _encode_pairs(holds)
+    return _encode_pairs(ranges)
 
 
-def decode_holds(data: bytes) -> Holds:
+def decode_guarded_ranges(data: bytes) -> GuardedRanges:
     """Decode a `tier-holds` file. Raises CorruptCheckpoint."""
-    # This file is always written with a checksum. Without one it was cut short, and must not pass for "no holds".
+    # This file is always written with a checksum. Without one it was cut short, and must not pass for "no ranges".
     if not has_checksum(data):
         raise CorruptCheckpoint("the file is incomplete")
     return tuple((start, end) for start, end in _decode_rows(data, 2))

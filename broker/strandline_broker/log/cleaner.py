@@ -95,7 +95,7 @@ logger = logging.getLogger(__name__)
 # How long a log is left alone after a failure that may pass, such as a full disk.
 _DISK_RETRY_S = 60.0
 # Choosing a log examines every compacted log, so it yields to the event loop after this many.
-_LOGS_PER_SLICE = 100
+_LOGS_PER_STEP = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,7 +274,7 @@ class LogCleaner:
         now_ms = self._clock.now_ms()
         self._forget_past_failures()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
-        pacer = Pacer(_LOGS_PER_SLICE)
+        pacer = Pacer(_LOGS_PER_STEP)
         for key, log in self._logs.logs.copy().items():
             await pacer.advance()
             if not self._may_clean(key, log):

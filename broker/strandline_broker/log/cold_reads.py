@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable
     from concurrent.futures import Executor
 
-    from strandline_broker.seams.disk import Disk, File, FileSlice
+    from strandline_broker.seams.disk import Disk, File, FileRange
 
 T = TypeVar("T")
 
@@ -213,7 +213,7 @@ class ColdReads:
             last_block = (offset + length - 1) // BLOCK_BYTES
             self._require_blocks(file.path, range(offset // BLOCK_BYTES, last_block + 1))
 
-    def reload(self, ranges: Iterable[FileSlice], resume: Callable[[], None]) -> bool:
+    def reload(self, ranges: Iterable[FileRange], resume: Callable[[], None]) -> bool:
         """Check that the ranges of a response are still cached, because the kernel may evict them before they are sent.
 
         Return False if they all are, so that the caller can send them now. Otherwise start a load for the first cold

@@ -5,7 +5,7 @@ The decision covers three values, which `boundaries.py` explains with a diagram:
 - The *local start* is the first offset on this broker's disk. Its file is `log-start-offset`.
 - The *tier start* exists only for a log that is uploaded to a bucket, and is the first offset in either place. Its file
   is `tier-log-start`.
-- The *holds* are offset ranges that must stay on the disk, because the bucket's copy is unusable. Their file is
+- The *guarded ranges* are offset ranges that must stay on the disk, because the bucket's copy is unusable. Their file is
   `tier-holds`.
 
 Any of these files can be missing or damaged. It can also be *unchecked*, which means that an earlier version wrote it
@@ -15,8 +15,8 @@ in which the broker periodically stores the start offsets of all its logs.
 A log opens in three stages. `read_evidence` reads the files, `decide` is a pure function of what was read, and
 `recovery.py` and `Boundaries` apply the decision.
 
-A start offset that is too high deletes records on every replica, and a forgotten hold may delete their last copy. In
-doubt, `decide` therefore chooses the lower start offset and the wider hold. Deleted records may then reappear until the
+A start offset that is too high deletes records on every replica, and a forgotten guarded range may delete their last copy.
+In doubt, `decide` therefore chooses the lower start offset and the wider range. Deleted records may then reappear until the
 leader or the bucket's manifest raises the offset again, but no record is lost. See design section 6.7.
 """
 
@@ -31,7 +31,7 @@ from strandline_broker.log.small_files import (
     ABORT_COUNTS,
     COMPACTION,
     EPOCHS,
-    HOLDS,
+    GUARDED_RANGES,
     LOCAL_START,
     TIER_START,
     TIMES,
@@ -41,7 +41,7 @@ from strandline_broker.log.small_files import (
 
 if TYPE_CHECKING:
     from strandline_broker.log.append_times import StoredTimes
-    from strandline_broker.log.checkpoints import AbortsBySegment, Holds
+    from strandline_broker.log.checkpoints import AbortsBySegment, GuardedRanges
     from strandline_broker.log.compaction_history import StoredHistory
     from strandline_broker.log.small_files import SmallFile
     from strandline_broker.seams.disk import Disk
@@ -55,7 +55,7 @@ class Bounds(NamedTuple):
     local_start: int
     tier_start: int | None = None
     """The log start across both tiers, or None if the log is not tiered."""
-    holds: Holds = ()
+    guarded_ranges: GuardedRanges = ()
 
 
 class LastRun(NamedTuple):
@@ -84,7 +84,7 @@ class Evidence:
     """The base offsets of the segment files, in ascending order."""
     local_start: Reading[int]
     tier_start: Reading[int]
-    holds: Reading[Holds]
+    guarded_ranges: Reading[GuardedRanges]
     epochs: Reading[list[tuple[int, int]]]
     compaction: Reading[StoredHistory]
     times: Reading[StoredTimes]
@@ -134,7 +134,7 @@ def read_evidence(disk: Disk, directory: str, last_run: LastRun) -> Evidence:
         tuple(sorted(bases)),
         local_start=read(LOCAL_START),
         tier_start=read(TIER_START),
-        holds=read(HOLDS),
+        guarded_ranges=read(GUARDED_RANGES),
         epochs=read(EPOCHS),
         compaction=read(COMPACTION),
         times=read(TIMES),
@@ -158,8 +158,8 @@ def decide(evidence: Evidence) -> Decision:
     if recorded_start is None and not starts_at_zero:
         local_start = max(local_start, first_base)
 
-    holds = _holds(evidence, local_start) if tier_start is not None else ()
-    bounds = Bounds(local_start, tier_start, holds)
+    guarded_ranges = _guarded_ranges(evidence, local_start) if tier_start is not None else ()
+    bounds = Bounds(local_start, tier_start, guarded_ranges)
     return Decision(
         bounds,
         lacks_first_segment=local_start < first_base,
@@ -217,19 +217,19 @@ def _tier_start(evidence: Evidence, local_start: int) -> int | None:
     # start of the first leader epoch would be no safe substitute, because the epochs may have been rebuilt from the local
     # batches, and would then omit the records that are only in the bucket.
     has_uploaded = evidence.times.value is not None and evidence.times.value.uploaded_end > 0
-    is_tiered = evidence.tier_start.exists or evidence.holds.exists or has_uploaded
+    is_tiered = evidence.tier_start.exists or evidence.guarded_ranges.exists or has_uploaded
     return 0 if is_tiered else None
 
 
-def _holds(evidence: Evidence, local_start: int) -> Holds:
-    """Return the holds of a tiered log."""
+def _guarded_ranges(evidence: Evidence, local_start: int) -> GuardedRanges:
+    """Return the guarded ranges of a tiered log."""
     if evidence.last_run.in_memory is not None:
-        return evidence.last_run.in_memory.holds
-    if evidence.holds.value is not None:
-        return evidence.holds.value
-    if not evidence.holds.exists and evidence.tier_start.state is FileState.UNCHECKED:
-        return ()  # the versions without checksums had no holds
-    return ((local_start, LONG_MAX),)  # the file is lost, so hold all local records
+        return evidence.last_run.in_memory.guarded_ranges
+    if evidence.guarded_ranges.value is not None:
+        return evidence.guarded_ranges.value
+    if not evidence.guarded_ranges.exists and evidence.tier_start.state is FileState.UNCHECKED:
+        return ()  # the versions without checksums had no guarded ranges
+    return ((local_start, LONG_MAX),)  # the file is lost, so guard all local records
 
 
 def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
@@ -254,8 +254,8 @@ def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
     warnings += _start_warnings(
         TIER_START, evidence.tier_start, tier_start, must_exist=bounds.tier_start is not None
     )
-    if bounds.holds and evidence.holds.value is None:
-        warnings.append(HOLDS.describe_loss(evidence.holds))
+    if bounds.guarded_ranges and evidence.guarded_ranges.value is None:
+        warnings.append(GUARDED_RANGES.describe_loss(evidence.guarded_ranges))
     if evidence.compaction.state is FileState.DAMAGED:
         warnings.append(COMPACTION.describe_loss(evidence.compaction))
     return tuple(warnings)

@@ -87,7 +87,7 @@ from strandline_broker.log.segment import (
 from strandline_broker.log.snapshot_files import SnapshotFiles
 from strandline_broker.log.transactions import ALL_SETTLED, DamagedIndex
 from strandline_broker.log.validate import validate_client_batch
-from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
+from strandline_broker.seams.disk import DiskError, FileRange, is_out_of_descriptors
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     CONTROL_FLAG,
@@ -1136,7 +1136,7 @@ class Log:
 
     def read(
         self, offset: int, max_bytes: int, upper_offset: int, *, min_one_batch: bool, to_send: bool = True
-    ) -> FileSlice | None:
+    ) -> FileRange | None:
         """Return up to `max_bytes` of whole batches, from the batch that contains `offset` to below `upper_offset`.
 
         With `min_one_batch`, the first batch is returned even if it exceeds `max_bytes`. Returns None if no records are
@@ -1197,7 +1197,7 @@ class Log:
                 return segment.share_read(offset, upper_offset, start, length)
             file = segment.file_to_send if to_send else None
             segment.require_cached(start, length)
-            return FileSlice(file or segment.file, start, length)
+            return FileRange(file or segment.file, start, length)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
         except OSError as error:
@@ -1207,7 +1207,7 @@ class Log:
                 self.report_damage(offset)
             raise self._storage_error(error) from error
 
-    async def read_for_task(self, offset: int, max_bytes: int, upper_offset: int) -> FileSlice | None:
+    async def read_for_task(self, offset: int, max_bytes: int, upper_offset: int) -> FileRange | None:
         """Like `read`, for the broker's own use. It waits for the disk, and returns None only if there are no records."""
         return await self.when_cached(
             partial(self.read, offset, max_bytes, upper_offset, min_one_batch=True, to_send=False)
@@ -1296,7 +1296,7 @@ class Log:
             return True  # a gap may hide an abort marker
         return any(segment.transactions is not None for segment in self.segments[self.segment_of(offset) :])
 
-    def end_of(self, offset: int, records: FileSlice) -> int:
+    def end_of(self, offset: int, records: FileRange) -> int:
         """Return a close upper bound for the offsets of the `records` that a `read` from `offset` returned."""
         try:
             segment, _ = self._find(offset)

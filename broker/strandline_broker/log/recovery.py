@@ -128,7 +128,7 @@ class LoadedLog:
     """Whether the directory may have unsynced entries. The first sync makes them durable."""
 
 
-class _FileRange(NamedTuple):
+class _UnprovenRange(NamedTuple):
     """The bytes `[start, end)` of the file at `path`."""
 
     path: str
@@ -199,7 +199,7 @@ class _Loader:
         """Whether this loader has synced the directory."""
         self.dirty: list[ClosedFile] = []
         """The files of the validated segments, which may need a sync."""
-        self.unproven: list[_FileRange] = []
+        self.unproven: list[_UnprovenRange] = []
         """The byte ranges that were accepted above the recovery point.
 
         Nothing proves that they have reached the disk, so `_sync` writes them again.
@@ -588,7 +588,7 @@ class _Loader:
             self.report.truncated_bytes += file_bytes - kept_bytes
             file.truncate(kept_bytes)
         if synced_bytes < kept_bytes:
-            self.unproven.append(_FileRange(segment.path, synced_bytes, kept_bytes))
+            self.unproven.append(_UnprovenRange(segment.path, synced_bytes, kept_bytes))
         segment.release()  # recovery may open thousands of segments
         return kept_bytes == file_bytes
 

@@ -36,7 +36,7 @@ class LocalBytes(NamedTuple):
     """The size of a tiered log on the volume, divided by what must happen before the bytes can be deleted.
 
     Segments that no upload would free are not counted. These are the segments of a compacted log, those that wait while
-    uploads are switched off, and those that a *hold* keeps on the volume (from `log.tier.held_from` on).
+    uploads are switched off, and those that a guarded range keeps on the volume (from `log.tier.guarded_from` on).
     """
 
     log: Log
@@ -59,7 +59,7 @@ def measure_log(log: Log) -> LocalBytes:
         return LocalBytes(log, released=log.size_bytes)
     unreleased = _bytes_from_segment_of(log, tier.deletable_end)
     released = log.size_bytes - unreleased
-    if not config.tierable or config.remote_log_copy_disable or tier.held_from < log.end_offset:
+    if not config.tierable or config.remote_log_copy_disable or tier.guarded_from < log.end_offset:
         return LocalBytes(log, released)
     blocked = 0
     if log.first_unstable_offset < log.active.base_offset:

@@ -47,7 +47,7 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.scan import CorruptBatch, check_header, iter_headers
 from strandline_broker.log.transactions import TransactionIndex
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, HEADER_SIZE, BatchHeader, crc_ok, read_header
 
 if TYPE_CHECKING:
@@ -241,7 +241,7 @@ class Segment:
         """The file position of each offset at which a recent append ended."""
         self.hints: dict[int, int] = {}
         """The file position of each offset at which a recent read began or stopped."""
-        self.shared_read: tuple[int, int, FileSlice, int] | None = None
+        self.shared_read: tuple[int, int, FileRange, int] | None = None
         """The first offset, the upper offset, the result and the tick of the newest small read. See `share_read`."""
         # Kafka's jitter is random. A hash of the path also spreads the partitions, and is deterministic.
         jitter = min(config.segment_jitter_ms, config.roll_ms)
@@ -931,13 +931,13 @@ class Segment:
         if len(hints) > _MAX_HINTS:
             del hints[next(iter(hints))]
 
-    def share_read(self, offset: int, upper_offset: int, start: int, length: int) -> FileSlice:
+    def share_read(self, offset: int, upper_offset: int, start: int, length: int) -> FileRange:
         """Return a small range of the file, and keep it for other readers of the same offsets. Raises DiskError.
 
-        Followers and consumers at the log end all read the same batches, and a shared slice reads its bytes only once. It
+        Followers and consumers at the log end all read the same batches, and a shared range reads its bytes only once. It
         is kept only while the segment holds its file, so the limit on open files also limits this cache.
         """
-        records = FileSlice(self._file or self.file_to_send, start, length)
+        records = FileRange(self._file or self.file_to_send, start, length)
         self.require_cached(start, length)
         if self._file is not None and not self.damage:
             self.shared_read = (offset, upper_offset, records, self._files.cold_reads.tick)

@@ -128,10 +128,10 @@ TIER_START: Final = SmallFile(
     if_damaged="the log start is 0 until the leader or the partition manifest supplies it",
     if_missing="the log start is 0 until the leader or the partition manifest supplies it",
 )
-HOLDS: Final = SmallFile(
-    names.TIER_HOLDS,
-    checkpoints.encode_holds,
-    checkpoints.decode_holds,
+GUARDED_RANGES: Final = SmallFile(
+    names.GUARDED_RANGES,
+    checkpoints.encode_guarded_ranges,
+    checkpoints.decode_guarded_ranges,
     if_damaged="all local records are held until the leader releases them",
     if_missing="all local records are held until the leader releases them",
 )
@@ -163,7 +163,7 @@ SMALL_FILES: Final[tuple[SmallFile[Any], ...]] = (
     EPOCHS,
     LOCAL_START,
     TIER_START,
-    HOLDS,
+    GUARDED_RANGES,
     COMPACTION,
     ABORT_COUNTS,
     TIMES,

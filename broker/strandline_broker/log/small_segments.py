@@ -29,7 +29,7 @@ REDUCTION_PER_CHECK: Final = 125
 """How far one check lowers the number of segments. Each segment costs up to two requests to the bucket."""
 _REDUCTION_PER_LOG: Final = 32
 """Segments leave a log together, because each deletion costs two syncs."""
-_SEGMENTS_PER_SLICE: Final = 4000
+_SEGMENTS_PER_STEP: Final = 4000
 """Counting yields to the event loop after this many segments."""
 
 
@@ -64,7 +64,7 @@ class SmallSegmentLimit:
             self._active_bases = {}
             return
         counts = []
-        pacer = Pacer(_SEGMENTS_PER_SLICE)
+        pacer = Pacer(_SEGMENTS_PER_STEP)
         for log in logs:
             await pacer.advance(len(log.segments))
             if not log.failed:

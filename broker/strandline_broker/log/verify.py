@@ -1,10 +1,10 @@
 """Verifies the segments of an open log: their batches, and their indexes against those batches (design section 6.7).
 
 A disk can damage data long after it was written. Finding that damage means reading whole files while the log stays in
-use, so `check_segment` works in three steps:
+use, so `check_segment` works in three phases:
 
 1. The event loop captures the segment's size and indexes in a `SegmentCheck`.
-2. A thread reads the file in slices, verifies each batch, and works out what the indexes should contain.
+2. A thread reads the file in steps, verifies each batch, and works out what the indexes should contain.
 3. The event loop applies the result, unless the segment was truncated, repaired or removed meanwhile.
 
 A wrong index is rebuilt at once. Damaged batches are recorded in `Segment.damage` and reported to `Log.watcher`, because
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import ReadableFile
     from strandline_broker.wire.batch import BatchHeader
 
-SLICE_BYTES: Final = 4 << 20
+STEP_BYTES: Final = 4 << 20
 """One job of a thread reads this much, so that a verification can be paced and cancelled."""
 MAX_RANGES: Final = 64
 """Damaged ranges that are recorded for one segment. The last one extends over all further damage."""
@@ -140,7 +140,7 @@ async def check_segment(
     try:
         while check.position < check.size and is_unchanged():
             before = check.position
-            await asyncio.get_running_loop().run_in_executor(executor, check.read_slice)
+            await asyncio.get_running_loop().run_in_executor(executor, check.read_step)
             if pace is not None:
                 await pace(check.position - before)
     except OSError:
@@ -196,7 +196,7 @@ def _repair_indexes(log: Log, segment: Segment, check: SegmentCheck, *, may_rebu
 
 
 class SegmentCheck:
-    """One pass over a segment. Create it on the event loop, run `read_slice` in a thread, and then call `finish`."""
+    """One pass over a segment. Create it on the event loop, run `read_step` in a thread, and then call `finish`."""
 
     def __init__(self, log: Log, segment: Segment, seen: SeenTransactions, file: ReadableFile) -> None:
         """Capture the segment and its indexes. Raises OSError."""
@@ -234,9 +234,9 @@ class SegmentCheck:
         """The largest timestamp so far, and the relative last offset of the first batch that has it."""
         self.aborted: list[AbortedTransaction] = []
 
-    def read_slice(self) -> None:
-        """Verify the next `SLICE_BYTES`. Blocks. Raises OSError."""
-        limit, base_offset = self.position + SLICE_BYTES, self._base_offset
+    def read_step(self) -> None:
+        """Verify the next `STEP_BYTES`. Blocks. Raises OSError."""
+        limit, base_offset = self.position + STEP_BYTES, self._base_offset
         for item in self._batches:
             if isinstance(item, DamagedRange):
                 self._note_damage(item)

@@ -52,7 +52,7 @@ MAX_LAGS: Final = 10_000
 """Maximum number of (group, topic) pairs reported. The largest lags are kept."""
 REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for querying a leader. After a timeout, its previous response is used."""
-_SLICE = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
+_ITEMS_PER_STEP = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
 _PARTITIONS_PER_REQUEST = 1_000
 MAX_COUNTS: Final = 2_000
 """Committed offsets whose records are counted in one round. New and small lags come first, then the oldest counts."""
@@ -138,7 +138,7 @@ class GroupLags:
             topic_losses(self._broker, list(self._shares.by_topic())), self._query_leaders()
         )
         lags: list[GroupLag] = []
-        pacer = Pacer(_SLICE)
+        pacer = Pacer(_ITEMS_PER_STEP)
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
@@ -208,7 +208,7 @@ class GroupLags:
     async def _count(self) -> None:
         """Have the leaders count the records after the committed offsets that are due."""
         ends: dict[_Position, int] = {}
-        pacer = Pacer(_SLICE)
+        pacer = Pacer(_ITEMS_PER_STEP)
         for _, _, topic, offsets, _ in self._committed():
             ends.update(self._lagging_positions(topic, offsets))
             if len(ends) >= MAX_TRACKED:
@@ -285,7 +285,7 @@ class GroupLags:
         if len(broker.view.leases) <= 1:
             return
         wanted: dict[int, set[_Partition]] = defaultdict(set)
-        pacer = Pacer(_SLICE)
+        pacer = Pacer(_ITEMS_PER_STEP)
         for _, _, topic, offsets, _ in self._committed():
             for index in offsets:
                 state = broker.view.partition(topic, index)

@@ -56,8 +56,8 @@ CACHE_TTL_S: Final = 1.0
 """How long a response is cached."""
 _SAMPLE_INTERVAL_S = 5.0
 """How often the partitions' rates are sampled and unused connections are closed."""
-# Partitions processed before yielding to the event loop. A slice takes less than a millisecond.
-_SLICE = 100
+# Partitions processed before yielding to the event loop. A step takes less than a millisecond.
+_ITEMS_PER_STEP = 100
 _SHUTDOWN_S = 1.0
 """How long `HttpServer.stop` lets requests in flight finish."""
 # Most reasons that `/readyz` lists.
@@ -302,7 +302,7 @@ class HttpServer:
         if self._broker.replicas.has_retired:
             return
         own_ref = self._broker.own_ref
-        pacer = Pacer(_SLICE)
+        pacer = Pacer(_ITEMS_PER_STEP)
         for topic in tuple(self._broker.view.topics.values()):
             for index, state in topic.partitions_on(own_ref.broker_id):
                 must_be_in_sync = own_ref.broker_id not in (*state.adding, *state.removing)
@@ -324,8 +324,8 @@ class HttpServer:
             # The other metrics are needed most when something is wrong.
             logger.exception("cannot compute consumer lag")
         snapshot = begin_snapshot(self._broker)
-        async for partitions_slice in in_groups(self._broker.replicas):
-            count_partitions(snapshot, partitions_slice)
+        async for some_partitions in in_groups(self._broker.replicas):
+            count_partitions(snapshot, some_partitions)
         tiering = self._broker.tiering
         if tiering is not None:
             async for archivers in in_groups(tiering):
@@ -350,9 +350,9 @@ class HttpServer:
         broker = self._broker
         wanted = (partition for partition in broker.replicas if topic is None or partition.topic == topic)
         partitions = sorted(wanted, key=lambda partition: (partition.topic, partition.index))
-        async for partitions_slice in in_groups(partitions):
+        async for some_partitions in in_groups(partitions):
             now = broker.clock.monotonic()
-            rows += report(partitions_slice, self._sampler, now, broker.tiering, broker.replication.copying)
+            rows += report(some_partitions, self._sampler, now, broker.tiering, broker.replication.copying)
         return rows
 
     async def _show_problems(self, request: web.Request) -> web.Response:
@@ -391,9 +391,9 @@ class HttpServer:
             self._broker.transaction_watch.hanging,
             copy_room_bytes,
         )
-        async for partitions_slice in in_groups(self._broker.replicas):
-            tier_report.add(partitions_slice)
-            self._load.add(partitions_slice)
+        async for some_partitions in in_groups(self._broker.replicas):
+            tier_report.add(some_partitions)
+            self._load.add(some_partitions)
         load = self._load.finish(self._broker.loop_time())
         body = tier_report.body()
         if load is not None:

@@ -1118,7 +1118,7 @@ _POINTS: Final[tuple[_Row[Broker], ...]] = (
         "strandline_restore_point_hold_seconds",
         _GAUGE,
         "How long this broker held commits for the last restore point.",
-        lambda broker: broker.transactions.hold.last_s,
+        lambda broker: broker.transactions.commit_pause.last_s,
     ),
     _Row(
         "strandline_restore_point_uncovered_partitions",

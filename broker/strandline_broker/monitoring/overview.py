@@ -301,14 +301,14 @@ class Overview:
         broker: Broker,
         sampler: RateSampler,
         lags: Callable[[], Awaitable[Lags]],
-        slices: Callable[[Iterable[Partition]], Any],
+        in_groups: Callable[[Iterable[Partition]], Any],
         report: Callable[[str], Awaitable[list[dict[str, Any]]]],
     ) -> None:
         """Take the data sources that the HTTP server also uses for its other endpoints.
 
         - `sampler` provides the byte rates of the local replicas.
         - `lags` returns the lags of the groups that this broker coordinates.
-        - `slices` is an asynchronous generator that yields partitions a few at a time, and lets other tasks run in
+        - `in_groups` is an asynchronous generator that yields partitions a few at a time, and lets other tasks run in
           between.
         - `report` takes a topic name and returns this broker's rows of `/v1/partitions` for that topic.
         """
@@ -316,7 +316,7 @@ class Overview:
         self._report = report
         self._sampler = sampler
         self._lags = lags
-        self._slices = slices
+        self._in_groups = in_groups
         self._session: aiohttp.ClientSession | None = None
         # The brokers whose last request failed. Requests to them use `UNRESPONSIVE_TIMEOUT_S`.
         self._unresponsive: set[int] = set()
@@ -339,7 +339,7 @@ class Overview:
         lags = await self._lags()
         sums: dict[str, _TopicSums] = defaultdict(_TopicSums)
         not_loaded = set()
-        async for partitions in self._slices(broker.replicas):
+        async for partitions in self._in_groups(broker.replicas):
             now = broker.clock.monotonic()
             for partition in partitions:
                 topic_sums = sums[partition.topic]
@@ -501,7 +501,7 @@ class Overview:
         broker = self._broker
         rows: list[dict[str, Any]] = []
         replicas = (partition for partition in broker.replicas if partition.topic == topic)
-        async for partitions in self._slices(replicas):
+        async for partitions in self._in_groups(replicas):
             for partition in partitions:
                 if partition.leadership is not None and broker.share_delivery is not None:
                     name = partition.topic_id, partition.index

@@ -45,11 +45,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
-from strandline_broker.seams.disk import Buffer, FileSlice
+from strandline_broker.seams.disk import Buffer, FileRange
 from strandline_broker.seams.network import Stream
 
 # A piece of a response: bytes in memory, or a range of a log file that is read only when it is sent.
-Part = bytes | memoryview | FileSlice
+Part = bytes | memoryview | FileRange
 # A complete frame, length prefix included. The memory must stay unchanged until it is sent, so it must not be
 # a slice of a request frame.
 Response = bytes | Sequence[Part]
@@ -58,7 +58,7 @@ SMALL_FRAME_BYTES: Final = 64 * 1024
 # sendmsg(2) accepts at most 1,024 parts (IOV_MAX).
 _MAX_PARTS: Final = 1000
 # Up to this size, reading a file range and sending it with its neighbours is cheaper than a separate sendfile.
-COPIED_SLICE_BYTES: Final = 32 * 1024
+COPIED_RANGE_BYTES: Final = 32 * 1024
 # No further part is added to a send call that has this many bytes. That limits how much is read from files at a time.
 _MAX_GATHERED_BYTES: Final = 1024 * 1024
 
@@ -518,7 +518,7 @@ class Inbox:
             self._charged_bytes = 0
 
 
-class BrokenSliceError(Exception):
+class BrokenRangeError(Exception):
     """The file of a response is too short or unreadable, so the connection cannot continue."""
 
 
@@ -549,7 +549,7 @@ class SendQueue:
             self.size += len(response)
             return
         for part in response:
-            if isinstance(part, FileSlice):
+            if isinstance(part, FileRange):
                 length = part.length
                 self.in_files += length
             else:
@@ -564,12 +564,12 @@ class SendQueue:
         self.size = 0
         self.in_files = 0
 
-    def next_ranges(self, quantum: int) -> list[FileSlice]:
+    def next_ranges(self, quantum: int) -> list[FileRange]:
         """Return the file ranges that a `send` with this `quantum` may read, so that the caller can load them first."""
         # `send` checks its quantum only between system calls, so it can exceed it by one call's gathered bytes.
         ranges = []
         for part in self.parts:
-            if isinstance(part, FileSlice):
+            if isinstance(part, FileRange):
                 ranges.append(part)
             quantum -= len(part)
             if quantum <= -_MAX_GATHERED_BYTES:
@@ -579,7 +579,7 @@ class SendQueue:
     def send(self, stream: Stream, quantum: int) -> bool:
         """Send as much as the stream accepts, up to about `quantum` bytes. Return whether everything was sent.
 
-        Raises OSError if the connection is broken, and BrokenSliceError if a response cannot be completed.
+        Raises OSError if the connection is broken, and BrokenRangeError if a response cannot be completed.
         """
         parts = self.parts
         quantum_left = quantum
@@ -606,7 +606,7 @@ class SendQueue:
         """
         parts = self.parts
         head = parts[0]
-        if isinstance(head, FileSlice) and head.length > COPIED_SLICE_BYTES:
+        if isinstance(head, FileRange) and head.length > COPIED_RANGE_BYTES:
             size = head.length
             sent = _send_file(stream, head)
             if sent == size:
@@ -614,8 +614,8 @@ class SendQueue:
         elif (
             type(head) is bytes
             and len(parts) > 1
-            and type(second := parts[1]) is FileSlice
-            and second.length > COPIED_SLICE_BYTES
+            and type(second := parts[1]) is FileRange
+            and second.length > COPIED_RANGE_BYTES
         ):
             # These are the response's fields before a partition's records. They are the only part before the next large
             # range, so skip the gathering. `more` tells the kernel that further bytes follow at once.
@@ -639,11 +639,11 @@ class SendQueue:
         buffers: list[Buffer] = []
         gathered = 0
         for index, part in enumerate(parts):
-            if isinstance(part, FileSlice):
-                if part.length > COPIED_SLICE_BYTES:
+            if isinstance(part, FileRange):
+                if part.length > COPIED_RANGE_BYTES:
                     return buffers, True
                 self.in_files -= part.length
-                part = parts[index] = _read_slice(part)
+                part = parts[index] = _read_range(part)
             buffers.append(part)
             gathered += len(part)
             if len(buffers) >= _MAX_PARTS or gathered >= _MAX_GATHERED_BYTES:
@@ -661,23 +661,23 @@ class SendQueue:
                 break
             sent -= length
             sent_parts += 1
-            if isinstance(part, FileSlice):
+            if isinstance(part, FileRange):
                 self.in_files -= length
         del parts[:sent_parts]
         if sent:  # the next part was sent partly
             head = parts[0]
-            if isinstance(head, FileSlice):
+            if isinstance(head, FileRange):
                 self.in_files -= sent
-                parts[0] = FileSlice(head.file, head.offset + sent, head.length - sent)
+                parts[0] = FileRange(head.file, head.offset + sent, head.length - sent)
             else:
                 parts[0] = memoryview(head)[sent:]
 
 
-def _send_file(stream: Stream, part: FileSlice) -> int:
+def _send_file(stream: Stream, part: FileRange) -> int:
     """Send some of a file range, and return the number of bytes sent.
 
     sendfile can fail because of the socket or because of the file. A socket's error stays an OSError, while a file's
-    error becomes BrokenSliceError, so that a broker's fault is not mistaken for a client that has disconnected.
+    error becomes BrokenRangeError, so that a broker's fault is not mistaken for a client that has disconnected.
     """
     try:
         sent = stream.sendfile(part.file, part.offset, part.length)
@@ -686,17 +686,17 @@ def _send_file(stream: Stream, part: FileSlice) -> int:
     except OSError as error:
         if error.errno == errno.ENOTCONN:  # how macOS reports a client that has disconnected
             raise ConnectionResetError(*error.args) from error
-        raise BrokenSliceError(f"cannot send from {part.file.path}: {error}") from error
+        raise BrokenRangeError(f"cannot send from {part.file.path}: {error}") from error
     if sent <= 0:
-        raise BrokenSliceError(f"{part.file.path} ends before offset {part.offset + part.length}")
+        raise BrokenRangeError(f"{part.file.path} ends before offset {part.offset + part.length}")
     return sent
 
 
-def _read_slice(part: FileSlice) -> bytes:
+def _read_range(part: FileRange) -> bytes:
     try:
         data = part.read()
     except OSError as error:
-        raise BrokenSliceError(f"cannot read {part.file.path}: {error}") from error
+        raise BrokenRangeError(f"cannot read {part.file.path}: {error}") from error
     if len(data) != part.length:
-        raise BrokenSliceError(f"{part.file.path} ends before offset {part.offset + part.length}")
+        raise BrokenRangeError(f"{part.file.path} ends before offset {part.offset + part.length}")
     return data

@@ -73,7 +73,7 @@ from strandline_broker.errors import quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.net.buffers import (
     SMALL_FRAME_BYTES,
-    BrokenSliceError,
+    BrokenRangeError,
     BufferPool,
     Inbox,
     MemoryRequest,
@@ -87,7 +87,7 @@ from strandline_broker.net.close_causes import CLOSE_CAUSES, ListenerOutcomes, S
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason, Durations, NetMetrics
 from strandline_broker.net.turns import ClientKey, Share, Turns
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.seams.network import Address, Stream
 
 # The first byte that a TLS client sends, and the first four bytes of HTTP requests ("PRI " begins HTTP/2).
@@ -128,7 +128,7 @@ _LOG_LEVELS: Final = {
 }
 
 
-Reload = Callable[[list[FileSlice], Callable[[], None]], bool]
+Reload = Callable[[list[FileRange], Callable[[], None]], bool]
 """Checks whether file ranges are in the page cache. If one is not, it starts to load that range, returns True, and calls
 the callback afterwards. See `ColdReads.reload`."""
 
@@ -956,7 +956,7 @@ class Connection:
             except OSError as error:
                 self._tear_down(CloseReason.BROKEN, str(error))
                 return True
-            except BrokenSliceError as error:
+            except BrokenRangeError as error:
                 self._tear_down(CloseReason.SEND_FAILED, str(error))
                 return True
             sent = size_before - outbox.size

@@ -370,9 +370,9 @@ class LeaderFetcher:
         # Partitions whose last row was not applied completely. Within a session, the leader does not send the same offsets
         # twice. To get them again, the next request either removes the partition from the session or opens a new session.
         self._unapplied: dict[FetchKey, None] = {}
-        # Partitions with *holds*, which are ranges of offsets that the bucket has lost. Their leader is looking for a
+        # Partitions with guarded ranges, which are offsets that the bucket has lost. Their leader is looking for a
         # replica that still has those records, so each request reports where the local log starts.
-        self._holding: dict[FetchKey, None] = {}
+        self._guarded: dict[FetchKey, None] = {}
         # The seal requests for the next Fetch. See `Fetchers.request_seal`.
         self._seals: dict[FetchKey, int] = {}
         # Partitions that are left out of requests until their `delayed_until`.
@@ -489,18 +489,18 @@ class LeaderFetcher:
             self._woken.set_result(None)
 
     def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
-        """Return (topic id, index, first local offset) for each partition in `_holding` that still has holds.
+        """Return (topic id, index, first local offset) for each partition in `_guarded` that still has guarded ranges.
 
-        The other partitions are removed from `_holding`.
+        The other partitions are removed from `_guarded`.
         """
         local_starts = []
-        for key in list(self._holding):
+        for key in list(self._guarded):
             followed = self._followed.get(key)
             tier = followed.partition.tier if followed is not None else None
-            if followed is not None and tier is not None and tier.guard.holds:
+            if followed is not None and tier is not None and tier.guard.ranges:
                 local_starts.append((*key, followed.partition.log.start_offset))
             else:
-                del self._holding[key]
+                del self._guarded[key]
         return local_starts
 
     def _take_seals(self) -> list[tuple[bytes, int, int]]:
@@ -545,7 +545,7 @@ class LeaderFetcher:
             session_epoch=session_fields.session_epoch,
             topics=session_fields.topics,
             forgotten=session_fields.forgotten,
-            local_starts=self._take_local_starts() if self._holding else (),
+            local_starts=self._take_local_starts() if self._guarded else (),
             seals=self._take_seals() if self._seals else (),
         )
         sent_at = self._clock.monotonic()
@@ -852,8 +852,8 @@ class LeaderFetcher:
         # Date the reported ages from the request, so that a delayed response cannot make records look younger.
         elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
         followed.partition.start_tiering().learn(update, self._clock.now_ms() - elapsed_ms)
-        if update.guard.holds:
-            self._holding[followed.key] = None
+        if update.guard.ranges:
+            self._guarded[followed.key] = None
 
     def _restart_at_first_batch(self, followed: _Followed, row: FetchedPartition) -> bool:
         """Move an empty log back to the start of the first fetched batch, if that batch begins before the log.

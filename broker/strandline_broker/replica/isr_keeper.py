@@ -537,7 +537,7 @@ def _must_await_repair(partition: Partition, state: PartitionState, broker_id: i
     if partition.tier is None or not state.removing or broker_id not in state.adding:
         return False
     followers = (member for member in state.isr_ids if member != state.leader)
-    return partition.tier.lacks_held_records(broker_id, followers)
+    return partition.tier.lacks_guarded_records(broker_id, followers)
 
 
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:

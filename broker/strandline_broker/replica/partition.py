@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.producers import ProducerEntry, Verification
     from strandline_broker.replica.probe import PartitionProbe
     from strandline_broker.replica.remote import RemoteLog, TailState
-    from strandline_broker.seams.disk import FileSlice
+    from strandline_broker.seams.disk import FileRange
     from strandline_cluster.model import PartitionState, ReplicaRef
 
 logger = logging.getLogger(__name__)
@@ -978,7 +978,7 @@ class Partition:
 
     def read(
         self, offset: int, max_bytes: int, *, min_one_batch: bool, committed: bool = False
-    ) -> FileSlice | None:
+    ) -> FileRange | None:
         """Return the records from `offset` on that consumers may see, or None if there are none yet.
 
         With `committed`, the read stops at the last stable offset. `aborted_transactions` lists the records to skip.
@@ -999,7 +999,7 @@ class Partition:
         end = self.last_stable_offset if committed else high_watermark
         return self.log.read(offset, max_bytes, end, min_one_batch=min_one_batch)
 
-    def aborted_transactions(self, offset: int, records: FileSlice) -> list[tuple[int, int]]:
+    def aborted_transactions(self, offset: int, records: FileRange) -> list[tuple[int, int]]:
         """Return (producer id, first offset) of each aborted transaction that may overlap `records`."""
         if not self.log.has_aborted_transactions(offset):
             return []
@@ -1015,7 +1015,7 @@ class Partition:
             self._size_at_stable_offset = self.log.size_bytes
         self.stable_waiters[waiter] = None
 
-    def read_for_follower(self, offset: int, max_bytes: int, *, min_one_batch: bool) -> FileSlice | None:
+    def read_for_follower(self, offset: int, max_bytes: int, *, min_one_batch: bool) -> FileRange | None:
         """Return the records from `offset` to the log end, or None if empty. Raises KafkaError(OFFSET_OUT_OF_RANGE)."""
         return self.log.read(offset, max_bytes, self.log.end_offset, min_one_batch=min_one_batch)
 

@@ -16,7 +16,7 @@ replica's role:
   the uploaded records. It *restarts* its log at a later offset, which the leader chooses (`has_moved`).
 
 The *deletion guard* protects the last copy of a record. Replicas offload records only after the leader has checked
-their objects. If the bucket has lost a range of offsets, the leader declares a *hold* on that range, and every replica
+their objects. If the bucket has lost a range of offsets, the leader guards that range, and every replica
 keeps its local copy.
 """
 
@@ -106,7 +106,7 @@ class PartitionTier:
         self.renewal: Renewal | None = None
         """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
         self.follower_starts: dict[int, int] = {}
-        """While leading: the local start of each follower that has reported it, which followers do during a hold."""
+        """While leading: the local start of each follower that has reported it because a range is guarded."""
         self.successor: int | None = None
         """While leading: a follower that should lead, because it has records that the bucket and this leader lack."""
 
@@ -136,7 +136,7 @@ class PartitionTier:
         return self._bounds.tiered_through
 
     def holds(self, offset: int) -> bool:
-        """Return whether `offset` is available only in the bucket. This is unrelated to the deletion guard's holds."""
+        """Return whether `offset` is available only in the bucket."""
         return self._bounds.log_start <= offset < self._log.start_offset
 
     @property
@@ -263,7 +263,7 @@ class PartitionTier:
         log, tiered_through = self._log, self.tiered_through
         if fetch_offset < log.start_offset:
             return True
-        if self._bounds.held_from < tiered_through and last_fetched_epoch >= 0:
+        if self._bounds.guarded_from < tiered_through and last_fetched_epoch >= 0:
             return False  # the follower's log may have records that the bucket has lost
         if log.config.compact:
             # Every replica copies the whole local log. A new one needs the state of any earlier records in the bucket.
@@ -302,9 +302,9 @@ class PartitionTier:
         return self._bounds.guard
 
     @property
-    def held_from(self) -> int:
-        """The first offset that this replica must keep because of a hold, or the largest possible offset."""
-        return self._bounds.held_from
+    def guarded_from(self) -> int:
+        """The first offset that this replica must keep because of a guarded range, or the largest possible offset."""
+        return self._bounds.guarded_from
 
     @property
     def wanted_check(self) -> int:
@@ -336,29 +336,29 @@ class PartitionTier:
         """On the leader, let local retention delete the records below `offset` on every replica."""
         self._set_guard(self.guard._replace(checked_through=max(offset, self.guard.checked_through)))
 
-    def hold(self, ranges: tuple[tuple[int, int], ...]) -> None:
+    def guard_ranges(self, ranges: tuple[tuple[int, int], ...]) -> None:
         """On the leader, make every replica keep the records of exactly these ranges."""
         if not ranges:
             self.follower_starts.clear()
-        self._set_guard(self.guard._replace(holds=ranges))
+        self._set_guard(self.guard._replace(ranges=ranges))
 
     def _set_guard(self, guard: DeletionGuard) -> None:
         if guard != self.guard:
             self._log.boundaries.set_guard(guard)
             self._moved()
 
-    def lacks_held_records(self, broker_id: int, in_sync_followers: Iterable[int]) -> bool:
+    def lacks_guarded_records(self, broker_id: int, in_sync_followers: Iterable[int]) -> bool:
         """On the leader, return whether a follower lacks records that the bucket has lost and an in-sync replica has.
 
         An in-sync follower that has not reported its local start may have any record.
         """
-        if not self.guard.holds:
+        if not self.guard.ranges:
             return False
         local_starts = [self._log.start_offset]
         local_starts += [self.follower_starts.get(follower, 0) for follower in in_sync_followers]
         oldest_copy = max(self.log_start, min(local_starts))
-        # For each hold, the first offset that an in-sync replica may still have.
-        needed_offsets = [max(start, oldest_copy) for start, end in self.guard.holds if end > oldest_copy]
+        # For each guarded range, the first offset that an in-sync replica may still have.
+        needed_offsets = [max(start, oldest_copy) for start, end in self.guard.ranges if end > oldest_copy]
         if not needed_offsets:
             return False
         return self.follower_starts.get(broker_id, LONG_MAX) > min(needed_offsets)

@@ -211,7 +211,7 @@ class Disk(Protocol):
 
 
 @final
-class FileSlice:
+class FileRange:
     """A range of a file that a response sends without copying it through Python."""
 
     __slots__ = ("data", "file", "length", "offset")

@@ -23,7 +23,7 @@ from strandline_broker.seams.network import Address, Stream
 
 _log = logging.getLogger(__name__)
 
-# The most connections to accept before other work may run. Setting up this many takes about as long as the time slice
+# The most connections to accept before other work may run. Setting up this many takes about as long as the time budget
 # that one busy connection gets (`net.turns`).
 _ACCEPTS_PER_WAKEUP: Final = 16
 # The most bytes that `LocalStream.sendfile` copies at once from a file that has no descriptor.

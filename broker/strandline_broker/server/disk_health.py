@@ -1,12 +1,12 @@
 """Tracks whether the disk is writable, so that other brokers can take over while it is not (ADR 0010).
 
-    writable ──a write fails──▶ not writable ──the hold time has passed, space is free, a trial write succeeds──▶ writable
+    writable ──a write fails──▶ not writable ──the cooldown has passed, space is free, a trial write succeeds──▶ writable
 
 The Lease reports an unwritable disk. The controller then moves leadership away and leaders remove the broker from their
 ISRs, as if it were draining. The broker keeps leading the partitions that no other broker can lead. If the disk fails again
-soon after it recovered, the hold time doubles, up to `HOLD_MAX_S`, so that leadership does not flap.
+soon after it recovered, the cooldown doubles, up to `COOLDOWN_MAX_S`, so that leadership does not flap.
 
-A *trial write* writes, syncs and deletes a small file. The *hold time* is the least time for which the disk counts as
+A *trial write* writes, syncs and deletes a small file. The *cooldown* is the least time for which the disk counts as
 unwritable after a failure, even if a trial would succeed earlier.
 
 Deleting data needs a little free space, because the new start of each log is written first. While the disk is healthy,
@@ -48,9 +48,9 @@ RESERVE_BYTES: Final = 1 << 20
 RETENTION_RESERVE_BYTES: Final = 256 << 10
 """The part that stays until retention needs it. Other writes may use up the rest before a user lowers a retention."""
 TRIAL_INTERVAL_S: Final = 1.0
-HOLD_FIRST_S: Final = 1.0
-HOLD_MAX_S: Final = 30.0
-# A failure within this time after a recovery doubles the hold time.
+COOLDOWN_FIRST_S: Final = 1.0
+COOLDOWN_MAX_S: Final = 30.0
+# A failure within this time after a recovery doubles the cooldown.
 RELAPSE_S: Final = 30.0
 # Free space required for recovery, or 1% of the disk if that is less.
 FREE_BYTES: Final = 16 << 20
@@ -62,9 +62,9 @@ _WRITE_ONLY_ERRNOS = (*OUT_OF_SPACE_ERRNOS, errno.EROFS)
 
 
 class DiskHealth:
-    """The health of one disk and its hold time after a failure. `now` is in seconds of a monotonic clock."""
+    """The health of one disk and its cooldown after a failure. `now` is in seconds of a monotonic clock."""
 
-    __slots__ = ("_hold_ends_at", "_hold_s", "_recovered_at", "failures", "full", "writable")
+    __slots__ = ("_cooldown_ends_at", "_cooldown_s", "_recovered_at", "failures", "full", "writable")
 
     def __init__(self) -> None:
         self.writable = True
@@ -72,9 +72,9 @@ class DiskHealth:
         """Whether the disk is unwritable because it is full."""
         self.failures = 0
         """How often the disk stopped being writable."""
-        # The current hold time, its end, and when the disk last became writable again.
-        self._hold_s = 0.0
-        self._hold_ends_at = 0.0
+        # The current cooldown, its end, and when the disk last became writable again.
+        self._cooldown_s = 0.0
+        self._cooldown_ends_at = 0.0
         self._recovered_at = float("-inf")
 
     def failed(self, now: float, *, full: bool = False) -> bool:
@@ -83,15 +83,15 @@ class DiskHealth:
         if not self.writable:
             return False
         relapsed = self.failures > 0 and now - self._recovered_at < RELAPSE_S
-        self._hold_s = min(2 * self._hold_s, HOLD_MAX_S) if relapsed else HOLD_FIRST_S
-        self._hold_ends_at = now + self._hold_s
+        self._cooldown_s = min(2 * self._cooldown_s, COOLDOWN_MAX_S) if relapsed else COOLDOWN_FIRST_S
+        self._cooldown_ends_at = now + self._cooldown_s
         self.writable = False
         self.failures += 1
         return True
 
     def next_trial_s(self, now: float) -> float:
         """Return the seconds until a trial may show that the disk is writable again."""
-        return max(TRIAL_INTERVAL_S, self._hold_ends_at - now)
+        return max(TRIAL_INTERVAL_S, self._cooldown_ends_at - now)
 
     def succeeded(self, now: float) -> None:
         """Record a successful trial write."""

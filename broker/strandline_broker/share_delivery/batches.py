@@ -31,7 +31,7 @@ from strandline_broker.limits import RateLimitedLog
 from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.replica.remote import RemoteError
-from strandline_broker.seams.disk import FileSlice, is_out_of_descriptors
+from strandline_broker.seams.disk import FileRange, is_out_of_descriptors
 from strandline_broker.share.letters import SourceBatches
 from strandline_broker.wire.batch import (
     CONTROL_FLAG,
@@ -395,7 +395,7 @@ class PartitionReader:
         resume = cursor.resume_point(acquired)
         if resume is not None:
             segment.remember(*resume)
-        return acquired, [FileSlice(file, start, end - start) for start, end in cursor.spans]
+        return acquired, [FileRange(file, start, end - start) for start, end in cursor.spans]
 
     def _locate(self, offset: int) -> tuple[Segment, int] | None:
         """Return the segment and position of the first batch that has `offset` or follows it. Raises CorruptBatch."""

@@ -911,7 +911,7 @@ class Archiver:
         OSError, CorruptBatch.
         """
         log = self.partition.log
-        offset = max(min(self.tier.tiered_through, self.tier.held_from), log.start_offset)
+        offset = max(min(self.tier.tiered_through, self.tier.guarded_from), log.start_offset)
         epochs = tuple((epoch, start) for epoch, start in log.epochs.entries if start < offset)
         # The thread gets copies, because the log's lists change on the event loop.
         segments = log.segments[: log.segment_of(offset) + 1]

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MAX_REPORTED_PROBLEMS = 5
-_SLICE_S = 0.002
+_STEP_S = 0.002
 """How long `advance` works before it lets other tasks run."""
 _CHECKS_AT_ONCE = 16
 """The limit of concurrent checks that stored objects still exist."""
@@ -160,16 +160,16 @@ class FlushProgress:
         self._tasks = [task for task in self._tasks if not task.done()]
         flushed: list[_Flushed] = []
         blocked: dict[str, list[tuple[str, int]]] = {}
-        slice_end = self._clock.monotonic() + _SLICE_S
+        step_end = self._clock.monotonic() + _STEP_S
         for duty in assigned:
             result = self._advance_partition(duty)
             if isinstance(result, _Flushed):
                 flushed.append(result)
             elif result.problem:
                 blocked.setdefault(result.problem, []).append((duty.part.topic_name, duty.partition))
-            if self._clock.monotonic() >= slice_end:
+            if self._clock.monotonic() >= step_end:
                 await asyncio.sleep(0)
-                slice_end = self._clock.monotonic() + _SLICE_S
+                step_end = self._clock.monotonic() + _STEP_S
         report = FlushReport(flush.id, flush.phase, pending=len(assigned) - len(flushed))
         if report.pending:
             return report._replace(problems=_summarize(blocked))

@@ -14,7 +14,7 @@ leads, together with the coordinator that holds its state in memory.
 - A failed write is retried later under a higher sequence number.
 - Older snapshots are *collected*, which means deleted, periodically, unless they have commits that the log has lost.
 
-`Capture` produces the bytes. It fixes the offsets of one instant, and then encodes them in steps of `SLICE_S` while
+`Capture` produces the bytes. It fixes the offsets of one instant, and then encodes them in steps of `STEP_S` while
 commits continue. A commit never waits for it, and at most pays for a copy of its group. Only one snapshot is in progress
 at a time, so memory is limited to twice the largest partition of `__consumer_offsets`.
 """
@@ -65,7 +65,7 @@ OffsetsSlot: TypeAlias = "Slot[GroupShard] | Slot[ShareShard]"
 # A group, a topic, and the offset of each partition, which is None if it is invalid.
 _TopicOffsets: TypeAlias = "tuple[str, str, Mapping[int, CommittedOffset | None]]"
 
-SLICE_S = 0.002
+STEP_S = 0.002
 """How long the encoding works before it lets other tasks run."""
 COLLECT_EVERY = 10
 """A leader collects older snapshots after its first snapshot, and then once in this many."""
@@ -410,8 +410,8 @@ class Capture:
             self._offsets = _committed_offsets(cast("GroupShard", slot.machine).cut_offsets(reader))
 
     async def encode(self, name: OffsetsName, now_ms: int) -> Encoded:
-        """Encode the snapshot in slices. Call this once."""
-        time_slice = _TimeSlice()
+        """Encode the snapshot in steps. Call this once."""
+        step_timer = _StepTimer()
         groups: dict[str, list[bytes]] = {}
         invalid_count = digest = 0
         for group, topic, offsets in self._offsets:
@@ -421,9 +421,9 @@ class Capture:
                 encoded = encode_topic(topic, stored)
                 groups.setdefault(group, []).append(encoded)
                 digest += offsets_digest(group, encoded)
-            await time_slice.yield_if_expired()
+            await step_timer.yield_if_expired()
         encoder = OffsetsEncoder(self._partition, name, self._end_offset, written_at_ms=now_ms)
-        async for group in _in_order(groups, time_slice):
+        async for group in _in_order(groups, step_timer):
             encoder.add_group(group, groups.pop(group))
         return Encoded(encoder.finish(), digest, invalid_count)
 
@@ -484,28 +484,28 @@ def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
     )
 
 
-async def _in_order(ids: Iterable[str], time_slice: _TimeSlice) -> AsyncIterator[str]:
+async def _in_order(ids: Iterable[str], step_timer: _StepTimer) -> AsyncIterator[str]:
     """Yield `ids` in order without blocking the loop on one long sort. The caller may remove the yielded ids."""
     unsorted = list(ids)
     runs = []
     for first in range(0, len(unsorted), _SORT_RUN_LENGTH):
         runs.append(sorted(unsorted[first : first + _SORT_RUN_LENGTH]))
-        await time_slice.yield_if_expired()
+        await step_timer.yield_if_expired()
     for group in heapq.merge(*runs):
         yield group
-        await time_slice.yield_if_expired()
+        await step_timer.yield_if_expired()
 
 
-class _TimeSlice:
-    """Yields to the event loop whenever a time slice is used up."""
+class _StepTimer:
+    """Yields to the event loop whenever a step's time is used up."""
 
     __slots__ = ("_end", "_loop")
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._end = self._loop.time() + SLICE_S
+        self._end = self._loop.time() + STEP_S
 
     async def yield_if_expired(self) -> None:
         if self._loop.time() >= self._end:
             await asyncio.sleep(0)
-            self._end = self._loop.time() + SLICE_S
+            self._end = self._loop.time() + STEP_S

@@ -11,8 +11,8 @@ The module uses these terms:
 
 - The *manifest* lists the uploaded records as *parts*. A part is an *entry*, which names a segment object, or a *page*,
   which is an object with older entries. The *draft* is the content of the next manifest.
-- A *hold* is a range of offsets that every replica keeps on its volume in spite of local retention. A new leader inherits
-  the holds of its predecessor, until it has verified their objects.
+- A *guarded range* has offsets that every replica keeps on its volume in spite of local retention. A new leader inherits
+  the ranges of its predecessor, until it has verified their objects.
 - A *review* compares the known damage with the newest manifest, forgets what has been replaced, and takes the next step.
 
 Every review decides again from the current state, so a lost range is still repaired if a replica that has it returns. A
@@ -54,8 +54,8 @@ LOST_REVIEW_INTERVAL_S = 30.0
 """The interval while all damage is reported as lost, which may concern thousands of objects."""
 FOLLOWER_REPORT_S = 10.0
 """How long the leader waits for in-sync followers to report their local start. Earlier versions never report it."""
-MAX_HOLDS = 16
-"""The most holds that followers receive. If there are more, the oldest ones are merged into a single range."""
+MAX_GUARDED_RANGES = 16
+"""The most guarded ranges that followers receive. If there are more, the oldest ones are merged into a single range."""
 MAX_LOGGED = 3
 """The number of damaged objects, and of lost ranges, that are logged at a time."""
 _SWITCH_UPLOADS_ON = (
@@ -95,7 +95,7 @@ class BucketRepair:
         self._partition_id = (archiver.keys.topic_id, archiver.keys.partition)
         self._review_at = 0.0
         self._is_reviewing = False
-        self._inherited_holds = archiver.tier.guard.holds
+        self._inherited_ranges = archiver.tier.guard.ranges
         # Why the claim or the manifest is being written again, until the new one is stored.
         self._replaced_metadata: dict[type[Name], str] = {}
         self.damage: dict[Name, Damage] = {}
@@ -112,7 +112,7 @@ class BucketRepair:
             self.damage[part.name] = Damage(part, problem, self._archiver.clock.monotonic())
         for part, _ in new[:MAX_LOGGED]:
             logger.error("%r: %s", self._partition, self._describe(self.damage[part.name]))
-        self._publish_holds()
+        self._publish_guarded_ranges()
         self.review_soon()
 
     def forget(self, names: Collection[Name]) -> None:
@@ -121,20 +121,20 @@ class BucketRepair:
             del self.damage[name]
             self.review_soon()
 
-    def drop_inherited_holds(self, checked: range) -> None:
-        """Release the part of the previous leader's holds that this leader has verified.
+    def drop_inherited_ranges(self, checked: range) -> None:
+        """Release the part of the previous leader's guarded ranges that this leader has verified.
 
-        A hold that starts within `checked` shrinks to its part after `checked`. For example, verifying the offsets 0 to
-        149 turns the hold (100, 200) into (150, 200). Damage that the verification has found keeps its own hold.
+        A range that starts within `checked` shrinks to its part after `checked`. For example, verifying the offsets 0 to
+        149 turns the range (100, 200) into (150, 200). Damage that the verification has found keeps its own range.
         """
         remaining: list[tuple[int, int]] = []
-        for start, end in self._inherited_holds:
+        for start, end in self._inherited_ranges:
             unchecked_from = checked.stop if start in checked else start
             if unchecked_from < end:
                 remaining.append((unchecked_from, end))
-        if tuple(remaining) != self._inherited_holds:
-            self._inherited_holds = tuple(remaining)
-            self._publish_holds()
+        if tuple(remaining) != self._inherited_ranges:
+            self._inherited_ranges = tuple(remaining)
+            self._publish_guarded_ranges()
 
     def _describe(self, damage: Damage) -> str:
         part = damage.part
@@ -144,18 +144,18 @@ class BucketRepair:
     def _damage_by_offset(self) -> list[Damage]:
         return sorted(self.damage.values(), key=lambda damage: damage.part.start_offset)
 
-    def _publish_holds(self) -> None:
-        """Tell the replicas which offsets to keep: those of all known damage, and the inherited holds."""
+    def _publish_guarded_ranges(self) -> None:
+        """Tell the replicas which offsets to keep: those of all known damage, and the inherited ranges."""
         damaged = [(damage.part.start_offset, damage.part.end_offset) for damage in self.damage.values()]
-        ranges = sorted({*damaged, *self._inherited_holds})
-        if len(ranges) > MAX_HOLDS:
+        ranges = sorted({*damaged, *self._inherited_ranges})
+        if len(ranges) > MAX_GUARDED_RANGES:
             # The newest ranges stay exact, because only they are likely to be on a volume. The others become one range.
-            merged_count = len(ranges) - (MAX_HOLDS - 1)
+            merged_count = len(ranges) - (MAX_GUARDED_RANGES - 1)
             older, newest = ranges[:merged_count], ranges[merged_count:]
             older_start = min(start for start, _ in older)
             older_end = max(end for _, end in older)
             ranges = [(older_start, older_end), *newest]
-        self._archiver.tier.hold(tuple(ranges))
+        self._archiver.tier.guard_ranges(tuple(ranges))
 
     # -- claims and manifests ------------------------------------------------------------------------------------------
 
@@ -210,7 +210,7 @@ class BucketRepair:
         # During an alignment, the leader's log may lack records or be in the middle of a download.
         if archiver.has_ended or self._partition.log.failed or self._partition.alignment is Alignment.LOG:
             return
-        self._publish_holds()
+        self._publish_guarded_ranges()
         self._take_next_step()
 
     async def _drop_replaced(self, manifest: Manifest) -> None:

@@ -10,7 +10,7 @@ records, so the leader looks for damage early, and once more before the local co
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
 
 The *manifest* lists the uploaded records as *parts*. A part is an *entry*, which names a segment object, or a *page*,
-which is an object with older entries. A *hold* is a range of offsets that every replica keeps on its volume because its
+which is an object with older entries. A *guarded range* has offsets that every replica keeps on its volume because its
 objects are unusable. A *successor* is a leader of a later epoch. It may delete objects that this leader's manifest still
 lists, so a missing object counts as damage only if the bucket shows no successor.
 
@@ -89,9 +89,9 @@ class BucketScrub:
         self._uploaded_at: dict[Name, float] = {}
         # The object that has most recently passed a last check.
         self._last_passed: Name | None = None
-        # The ranges to read in full, each with the offset at which its check resumes. Replicas keep holding the ranges
+        # The ranges to read in full, each with the offset at which its check resumes. Replicas keep guarding the ranges
         # of the previous leader until they are checked.
-        self._suspects = {(start, end): start for start, end in archiver.tier.guard.holds}
+        self._suspects = {(start, end): start for start, end in archiver.tier.guard.ranges}
 
     def note_upload(self, entry: Entry) -> None:
         """Remember that an upload has just verified an object."""
@@ -284,7 +284,7 @@ class BucketScrub:
         async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=False):
             if problem is not None:
                 await self._pass_to_repair([_Unusable(listed_in, part, problem)])
-            # Once the repair knows an unusable object, a hold protects its records, so the check may pass it.
+            # Once the repair knows an unusable object, a guarded range protects its records, so the check may pass it.
             is_unprotected = problem is not None and part.name not in self._repair.damage
             if archiver.has_ended or is_unprotected:
                 break
@@ -302,8 +302,8 @@ class BucketScrub:
     async def _check_suspect(self, start: int, end: int) -> None:
         """Read the remaining objects of a suspected range in full, and then forget the range. Raises ObjectStoreError.
 
-        A replica that has lost its file `tier-holds` must assume that all its records are held, so the range can be very
-        long. After each intact object, the check therefore reports the damage so far, releases the holds up to there,
+        A replica that has lost its file `tier-holds` must assume that all its records are guarded, so the range can be very
+        long. After each intact object, the check therefore reports the damage so far, releases the offsets up to there,
         saves its position, and does a waiting last check. Repairs and local retention need not wait for the end, and a
         failed request does not restart the check.
         """
@@ -317,28 +317,28 @@ class BucketScrub:
             if problem is not None:
                 unusable.append(_Unusable(listed_in, part, problem))
                 continue
-            is_narrowed = await self._narrow_holds(range(start, part.end_offset), unusable)
+            is_narrowed = await self._narrow_guarded_ranges(range(start, part.end_offset), unusable)
             if not is_narrowed:
                 return
             unusable = []
             self._suspects[start, end] = part.end_offset
             if tier.wanted_check and archiver.clock.monotonic() >= self._retry_at:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
-        is_narrowed = await self._narrow_holds(range(start, end), unusable)
+        is_narrowed = await self._narrow_guarded_ranges(range(start, end), unusable)
         if is_narrowed:
             del self._suspects[start, end]
 
-    async def _narrow_holds(self, checked: range, unusable: list[_Unusable]) -> bool:
-        """Replace the inherited holds on a checked range by holds on its unusable objects. Raises ObjectStoreError.
+    async def _narrow_guarded_ranges(self, checked: range, unusable: list[_Unusable]) -> bool:
+        """Within `checked`, guard the unusable objects instead of the inherited ranges. Raises ObjectStoreError.
 
         Return False if the objects must be checked again, because the manifest or the leader has changed meanwhile.
         """
         await self._pass_to_repair(unusable)
-        are_all_held = all(item.part.name in self._repair.damage for item in unusable)
-        if self._archiver.has_ended or not are_all_held:
+        are_all_guarded = all(item.part.name in self._repair.damage for item in unusable)
+        if self._archiver.has_ended or not are_all_guarded:
             self._retry_at = self._archiver.clock.monotonic() + RETRY_S
             return False
-        self._repair.drop_inherited_holds(checked)
+        self._repair.drop_inherited_ranges(checked)
         return True
 
     async def _check_parts(

@@ -33,7 +33,7 @@ from librt.strings import (
 from mypy_extensions import mypyc_attr
 
 from strandline_broker.errors import DecodeError, EncodeError
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.wire.fetch_tags import (
     SEAL_TAG,
     TIER_TAG,
@@ -68,7 +68,7 @@ SMALL_RESPONSE_BYTES: Final = 16_000
 """The most record bytes in a response that is encoded as one buffer."""
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
-Part = bytes | memoryview | FileSlice
+Part = bytes | memoryview | FileRange
 """A piece of an outgoing response: encoded fields, or records in memory or in a file."""
 
 REPLICA_STATE_TAG: Final = 1
@@ -163,7 +163,7 @@ class Row:
         self.last_stable_offset = last_stable_offset
         self.log_start_offset = log_start_offset
         self.records: Final = records
-        self.record_bytes: Final = records.length if isinstance(records, FileSlice) else len(records)
+        self.record_bytes: Final = records.length if isinstance(records, FileRange) else len(records)
         self.aborted: list[tuple[int, int]] | None = None
         """For `read_committed`, the (producer id, first offset) of each aborted transaction among the records."""
         self.preferred_replica = NO_REPLICA
@@ -354,7 +354,7 @@ def encode_small_fetch_response(
 
 def _read_small_records(records: Part) -> bytes | None:
     """Return the bytes of a readable file range or of empty records, and None for any other records."""
-    if isinstance(records, FileSlice):
+    if isinstance(records, FileRange):
         return records.data or records.try_read()
     return None if records else b""
 

@@ -35,7 +35,7 @@ MAX_LOCAL_STARTS: Final = 10_000
 LocalStart = tuple[bytes, int, int]
 """(topic id, partition, first offset on the follower's volume).
 
-A follower sends it while its leader reports lost objects (`DeletionGuard.holds`), to show which records it still has.
+A follower sends it while its leader reports lost objects (`DeletionGuard.ranges`), to show which records it still has.
 """
 SealRequest = tuple[bytes, int, int]
 """(topic id, partition, offset). A follower wants to delete its copy of the segment with that offset.
@@ -68,7 +68,7 @@ _START_TAG: Final = 0
 _AGES_TAG: Final = 1
 _GUARD_TAG: Final = 2
 _OFFSET: Final = struct.Struct(">q")
-_HOLD: Final = struct.Struct(">qq")
+_RANGE: Final = struct.Struct(">qq")
 _PARTITION_OFFSET: Final = struct.Struct(">16siq")
 _AGE: Final = struct.Struct(">qq?")
 _START: Final = struct.Struct(">qi")
@@ -104,7 +104,7 @@ class DeletionGuard(NamedTuple):
 
     checked_through: int = (1 << 63) - 1
     """The leader has checked the objects below this offset again since their upload. Local retention stops here."""
-    holds: tuple[tuple[int, int], ...] = ()
+    ranges: tuple[tuple[int, int], ...] = ()
     """The ranges [start, end) whose objects are missing or damaged. No replica deletes its copy of them."""
 
 
@@ -198,8 +198,8 @@ def _encode_tier_tags(tier: TierUpdate) -> bytes:
         fields[_AGES_TAG] = b"".join(_AGE.pack(*age) for age in tier.ages)
     guard = tier.guard
     if guard != NO_GUARD:
-        holds = b"".join(_HOLD.pack(*hold) for hold in guard.holds)
-        fields[_GUARD_TAG] = _OFFSET.pack(guard.checked_through) + holds
+        ranges = b"".join(_RANGE.pack(*offsets) for offsets in guard.ranges)
+        fields[_GUARD_TAG] = _OFFSET.pack(guard.checked_through) + ranges
     encoded = (encode_uvarint(tag) + encode_uvarint(len(body)) + body for tag, body in fields.items())
     return encode_uvarint(len(fields)) + b"".join(encoded)
 
@@ -243,8 +243,8 @@ def _read_tier(field: Buffer) -> TierUpdate:
     if _GUARD_TAG in tags:
         guard_field = tags[_GUARD_TAG]
         (checked_through,) = _OFFSET.unpack_from(guard_field)
-        holds = tuple(_HOLD.iter_unpack(guard_field[_OFFSET.size :]))
-        guard = DeletionGuard(checked_through, holds)
+        ranges = tuple(_RANGE.iter_unpack(guard_field[_OFFSET.size :]))
+        guard = DeletionGuard(checked_through, ranges)
     return TierUpdate(tiered_through, local_log_start, segment_key, start, ages, guard)
 
 

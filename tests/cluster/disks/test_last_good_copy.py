@@ -40,7 +40,7 @@ async def lose_object(three, bucket, store, offloaded=()):
         delete_oldest(three.partition(broker_id).log, 4)
     store.plan = DeniedUploads()
     del bucket.objects[sorted(key for key in bucket.objects if key.endswith(".seg"))[1]]
-    await until(lambda: all(tier(three, n).guard.holds for n in replicas))
+    await until(lambda: all(tier(three, n).guard.ranges for n in replicas))
 
 
 async def reassign(three, target):
@@ -76,7 +76,7 @@ def test_a_hold_survives(tmp_path, event):
                 assert three.partition(holder).log.tier.deletable_end <= 5
                 await asyncio.sleep(0.1)
             store.plan = None
-            await until(lambda: not any(tier(three, n).guard.holds for n in three.brokers))
+            await until(lambda: not any(tier(three, n).guard.ranges for n in three.brokers))
             assert await read_all(three, three.leader()) == texts(0, COUNT)
 
     run(scenario())
@@ -112,9 +112,9 @@ def test_the_check_of_a_whole_volume_keeps_its_progress(tmp_path):
             await asyncio.sleep(4 * RETRY_S)
             assert plan.reads[keys[3]] > 1
             assert plan.reads[keys[0]] == first_reads
-            assert tier(three, sole).held_from == 15, "the missing object was repaired meanwhile"
+            assert tier(three, sole).guarded_from == 15, "the missing object was repaired meanwhile"
             store.plan = None
-            await until(lambda: not tier(three, sole).guard.holds)
+            await until(lambda: not tier(three, sole).guard.ranges)
 
     run(scenario())
 
@@ -141,7 +141,7 @@ def test_a_move_keeps_the_records_of_a_lost_object(tmp_path, found):
             await asyncio.sleep(10)
             store.plan = None
             await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
-            await until(lambda: not tier(three, first).guard.holds)
+            await until(lambda: not tier(three, first).guard.ranges)
             assert await read_all(three, three.brokers[first]) == texts(0, COUNT)
 
     run(scenario())

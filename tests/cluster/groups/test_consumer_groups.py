@@ -85,7 +85,7 @@ def test_a_large_group_is_described_in_slices_from_one_snapshot(tmp_path, monkey
                 return encode_row(*arguments)
 
             monkeypatch.setattr(group_descriptions, "encode_row", encode_member)
-            monkeypatch.setattr(group_descriptions, "_SLICE_WORK", 1)
+            monkeypatch.setattr(group_descriptions, "_STEP_WORK", 1)
             assert await describe_consumer_group(client) == expected
             assert events == ["member", "pause"] * 3
 

@@ -22,7 +22,7 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.transactions import AbortedTransaction
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 from strandline_broker.wire.batch import Record, build_batch
@@ -184,7 +184,7 @@ class Consumer:
 
     def _take(self, response: Any) -> None:
         parts = response if isinstance(response, list | tuple) else [response]
-        data = b"".join(part.read() if isinstance(part, FileSlice) else bytes(part) for part in parts)
+        data = b"".join(part.read() if isinstance(part, FileRange) else bytes(part) for part in parts)
         _, body = cold.decode_response(ApiKey.FETCH, VERSION, memoryview(data)[4:])
         self.session_id = body.session_id
         self.rows = {row.partition_index: row for topic in body.responses for row in topic.partitions}

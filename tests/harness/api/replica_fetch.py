@@ -21,7 +21,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.wire.apis import ApiKey, RequestHeader
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.fetch import decode_fetch
@@ -243,7 +243,7 @@ class Follower:
 
     def _take(self, response: Any) -> None:
         parts = response if isinstance(response, list | tuple) else [response]
-        data = b"".join(part.read() if isinstance(part, FileSlice) else bytes(part) for part in parts)
+        data = b"".join(part.read() if isinstance(part, FileRange) else bytes(part) for part in parts)
         decoded = decode_fetch_response(memoryview(bytearray(data))[HEADER_BYTES:], VERSION)
         assert decoded.error_code == 0
         epoch = self.session[1]

@@ -17,7 +17,7 @@ from strandline_broker.net.connection import HOLD, Connection, Pending
 from strandline_broker.net.limits import Limits
 from strandline_broker.net.server import ListenerConfig, Server
 from strandline_broker.net.tls import TlsConfig
-from strandline_broker.seams.disk import File, FileSlice
+from strandline_broker.seams.disk import File, FileRange
 from strandline_broker.seams.local_network import LocalNetwork
 
 TIMEOUT_S = 30.0
@@ -50,8 +50,8 @@ class ReadOnlyFile:
         self._file.close()
 
 
-def file_range(file: ReadOnlyFile, offset: int, length: int) -> FileSlice:
-    return FileSlice(cast(File, file), offset, length)
+def file_range(file: ReadOnlyFile, offset: int, length: int) -> FileRange:
+    return FileRange(cast(File, file), offset, length)
 
 
 class ScriptedHandler:
@@ -78,7 +78,7 @@ class ScriptedHandler:
         self.pendings: list[tuple[Pending, bytes]] = []
         self.lost: list[Connection] = []
         self.connections: dict[int, Connection] = {}
-        self.files: dict[bytes, FileSlice] = {}
+        self.files: dict[bytes, FileRange] = {}
         self.complete_at_end_of_burst = False
         self.fail_at_end_of_burst = False
         self.holding = True

@@ -6,7 +6,7 @@ import asyncio
 import math
 from dataclasses import replace
 
-from strandline_broker.coordinator.commit_hold import CommitHold
+from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.archiver import Archiver
@@ -24,7 +24,7 @@ async def _nothing(*_, **__):
 
 
 def no_hold():
-    return [(CommitHold, "wait", _nothing)]
+    return [(CommitPause, "wait", _nothing)]
 
 
 def hold_only_markers():
@@ -53,8 +53,8 @@ def cut_at_high_watermark():
 
 
 def ignore_lapse():
-    end = CommitHold.end
-    return [(CommitHold, "end", lambda self: end(self) or True)]
+    end = CommitPause.end
+    return [(CommitPause, "end", lambda self: end(self) or True)]
 
 
 def no_verification():

@@ -26,12 +26,12 @@ def _separate_verification() -> list[Patch]:
 def _no_repair() -> list[Patch]:
     return [
         (BucketRepair, "_start_repair", lambda self, damage: None),
-        (PartitionTier, "hold", lambda self, ranges: None),
+        (PartitionTier, "guard_ranges", lambda self, ranges: None),
     ]
 
 
 def _no_hold() -> list[Patch]:
-    return [(PartitionTier, "hold", lambda self, ranges: None)]
+    return [(PartitionTier, "guard_ranges", lambda self, ranges: None)]
 
 
 def _no_last_check() -> list[Patch]:

@@ -192,10 +192,10 @@ def encode_indexes(
 def indexes_of(
     offset_index: bytes, time_index: bytes, offsets: range, positions: range
 ) -> tuple[bytes, bytes]:
-    """Return the offset index and the time index for an object that holds only a slice of a segment.
+    """Return the offset index and the time index for an object that holds only a range of a segment.
 
-    `offsets` are the relative offsets of the slice, and `positions` are its bytes in the log file. Entries outside the
-    slice are dropped, and the others are shifted to count from the beginning of the slice.
+    `offsets` are the relative offsets of the range, and `positions` are its bytes in the log file. Entries outside the
+    range are dropped, and the others are shifted to count from the beginning of the range.
     """
     return (
         b"".join(

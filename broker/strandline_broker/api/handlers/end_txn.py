@@ -58,7 +58,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if end_request.commit:
         # A restore point records an offset for each partition. Commits wait while those offsets are chosen, so that the
         # point does not contain only a part of a committed transaction.
-        await broker.transactions.hold.wait()
+        await broker.transactions.commit_pause.wait()
     broker.transactions.run(
         end_request.transactional_id,
         ticket,

@@ -31,7 +31,7 @@ A fetch takes these steps:
 
 Records come from one of three places:
 
-- Records in the page cache are returned as slices of segment files, which the network layer passes to sendfile unless they
+- Records in the page cache are returned as ranges of segment files, which the network layer passes to sendfile unless they
   are small.
 - *Cold* records are on the disk but not in the page cache. Reading them would block the event loop, so a thread *loads*
   them (`log.cold_reads`). If they would be the first records of the response, the fetch waits for the load, even beyond its
@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote_reads import RemoteRead
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import FileSlice
+    from strandline_broker.seams.disk import FileRange
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.fetch import FetchRequest
     from strandline_cluster.view import ClusterView
@@ -554,7 +554,7 @@ class FetchHandler:
                 start_offset = local_start = partition.log.start_offset
                 if partition.tier is not None:
                     start_offset = partition.tier.log_start
-                records: bytes | memoryview | FileSlice = NO_RECORDS
+                records: bytes | memoryview | FileRange = NO_RECORDS
                 aborted: list[tuple[int, int]] | None = [] if committed else None
                 is_at_end = offset == (partition.last_stable_offset if committed else high_watermark)
                 if not is_at_end or offset < local_start:
@@ -637,7 +637,7 @@ class FetchHandler:
         room: tuple[int, bool],
         *,
         final: bool,
-    ) -> tuple[bytes | memoryview | FileSlice, list[tuple[int, int]] | None]:
+    ) -> tuple[bytes | memoryview | FileRange, list[tuple[int, int]] | None]:
         """Return local or tiered records, and for read committed the aborted transactions among them.
 
         `room` holds the bytes left in the response, and whether the response is still empty, in which case one oversized

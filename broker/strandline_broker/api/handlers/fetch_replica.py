@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import FileSlice
+    from strandline_broker.seams.disk import FileRange
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.fetch import FetchRequest
     from strandline_cluster.view import ClusterView
@@ -509,13 +509,13 @@ class ReplicaFetchHandler:
                             joining.append(key)
                         elif feed.joinable:
                             feed.joinable.pop(key, None)
-                    file_slice = None
+                    file_range = None
                     if target.fetch_offset != partition.log.end_offset:
-                        file_slice = self._records(feed, result, partition, target)
-                        if file_slice is None:
+                        file_range = self._records(feed, result, partition, target)
+                        if file_range is None:
                             feed.changed[key] = None  # no room in the response, throttled, or cold
                     target.checked_by = partition.leadership
-                    row = _row(partition, target, file_slice, self._clock, result.is_incremental)
+                    row = _row(partition, target, file_range, self._clock, result.is_incremental)
             except KafkaError as error:
                 result.must_respond = True
                 row = error_row(self._replicas, target, error, partition)
@@ -538,7 +538,7 @@ class ReplicaFetchHandler:
 
     def _records(
         self, feed: ReplicaFeed, result: _ReadResult, partition: Partition, target: FetchTarget
-    ) -> FileSlice | None:
+    ) -> FileRange | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         replica_id, limit = result.request.replica_id, self._limit
         wait_s = self._throttle_delay_s(partition, replica_id, result.now)
@@ -558,7 +558,7 @@ class ReplicaFetchHandler:
             max_bytes = limit.max_fetch_bytes(partition, replica_id, max_bytes)
         try:
             with partition.log.files.cold_reads:
-                file_slice = partition.read_for_follower(
+                file_range = partition.read_for_follower(
                     target.fetch_offset, max_bytes, min_one_batch=result.byte_count == 0
                 )
         except ColdRead as cold:
@@ -568,8 +568,8 @@ class ReplicaFetchHandler:
             if not partition.log.files.cold_reads.is_overdue(cold.load):
                 cold.load.waiters[feed] = partial(feed.data_arrived, target.name)
             return None
-        if file_slice is not None:
-            length = file_slice.length
+        if file_range is not None:
+            length = file_range.length
             result.remaining_bytes -= length
             result.byte_count += length
             partition.replicated_out += length
@@ -577,7 +577,7 @@ class ReplicaFetchHandler:
             partition.note_sent(replica_id, target.fetch_offset)
             if limit is not None:
                 limit.count_bytes(partition, replica_id, length, result.now)
-        return file_slice
+        return file_range
 
     def _throttle_delay_s(self, partition: Partition, replica_id: int, now: float) -> float:
         """Return the remaining throttle delay for a follower. In-sync followers are never throttled."""
@@ -663,7 +663,7 @@ def _record_progress(partition: Partition, request: FetchRequest, target: FetchT
 
 
 def _row(
-    partition: Partition, target: FetchTarget, file_slice: FileSlice | None, clock: Clock, incremental: bool
+    partition: Partition, target: FetchTarget, file_range: FileRange | None, clock: Clock, incremental: bool
 ) -> Row | None:
     """Return the response row of a partition, or None if an incremental fetch has nothing new for it."""
     high_watermark, log = partition.high_watermark, partition.log
@@ -680,13 +680,13 @@ def _row(
         ):
             tier_update = partition.tier.follower_update._replace(ages=log.append_times.ages(clock.now_ms()))
     compaction = log.compaction.offsets
-    has_compacted_records = file_slice is not None and target.fetch_offset < compaction.compacted_below
+    has_compacted_records = file_range is not None and target.fetch_offset < compaction.compacted_below
     sends_compaction = has_compacted_records or compaction is not target.sent_compaction
     has_tags = tier_update is not None or sends_compaction
     knows_offsets = target.sent_high_watermark == high_watermark and target.sent_start_offset == start_offset
-    if incremental and knows_offsets and file_slice is None and not has_tags:
+    if incremental and knows_offsets and file_range is None and not has_tags:
         return None
-    records = NO_RECORDS if file_slice is None else file_slice
+    records = NO_RECORDS if file_range is None else file_range
     row = Row(target.index, high_watermark, high_watermark, start_offset, records)
     if has_tags:
         row.tags = RowTags(tier=tier_update, compaction=compaction if sends_compaction else None)

@@ -35,7 +35,7 @@ from strandline_broker.group.consumer.records import Current, Member, MemberStat
 from strandline_broker.group.modern.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignor
 from strandline_broker.group.modern.group import ModernGroup, Part, recount, swap
 from strandline_broker.group.modern.metadata import ClusterMetadata
-from strandline_broker.group.modern.slices import Computation
+from strandline_broker.group.modern.steps import Computation
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.requests import NO_GENERATION, CommitRequest, MutableBody
 
@@ -240,7 +240,7 @@ class ConsumerGroup(ModernGroup[Member]):
     def describe(self) -> MutableBody:
         """Return the group's entry in ConsumerGroupDescribe.
 
-        `members` is an iterator over a snapshot, so the caller can consume it in slices while the group changes.
+        `members` is an iterator over a snapshot, so the caller can consume it in steps while the group changes.
         """
         snapshot = [
             (member_id, member, self.current(member_id), self.targets.get(member_id, {}))

@@ -9,11 +9,11 @@ generation. Classic members can therefore keep committing with the number that t
 and the records of the new one are in one batch, so a crash leaves one group or the other.
 
 An upgrade builds three records per member. For a large group that would block the event loop, so the work is split into
-*slices* of a few milliseconds:
+steps of a few milliseconds:
 
-1. The heartbeat of the joining member calls `upgrade`, which converts the first slice of members into an `UpgradeDraft`.
+1. The heartbeat of the joining member calls `upgrade`, which converts the first step of members into an `UpgradeDraft`.
    For a small group that is all, and the upgrade completes at once.
-2. Otherwise the member gets COORDINATOR_LOAD_IN_PROGRESS. The `UPGRADE` timer converts the other slices, while the classic
+2. Otherwise the member gets COORDINATOR_LOAD_IN_PROGRESS. The `UPGRADE` timer converts the other steps, while the classic
    group keeps running.
 3. The member retries. `upgrade` converts the members that have changed meanwhile, and replaces the group.
 4. If no retry arrives, the `DROP_DRAFT` timer discards the draft.
@@ -38,7 +38,7 @@ from strandline_broker.group.consumer.records import ClassicMetadata, Current, M
 from strandline_broker.group.modern.assignors import Assignment
 from strandline_broker.group.modern.group import GroupEpoch, Part
 from strandline_broker.group.modern.metadata import ClusterMetadata
-from strandline_broker.group.modern.slices import SLICE_WORK
+from strandline_broker.group.modern.steps import STEP_WORK
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.registry import GroupRegistry
 
@@ -48,7 +48,7 @@ DROP_DRAFT = "drop-upgrade-draft"
 #: How long a draft waits for the joining member's retry.
 _DRAFT_LIFETIME_MS = 30_000
 # The estimated cost of converting one member, and of each topic in its assignment. One unit is about a microsecond, and a
-# slice ends after `SLICE_WORK` units.
+# step ends after `STEP_WORK` units.
 _MEMBER_WORK = 50
 _TOPIC_WORK = 4
 #: The three records of a member: its metadata, its target assignment and its current assignment.
@@ -76,7 +76,7 @@ class UpgradeDraft:
         self._sources: dict[str, _Source] = {}
 
     def catch_up(self, classic: ClassicGroup) -> bool:
-        """Convert one slice of the members that are new or have changed. Return whether the draft is now complete.
+        """Convert one step of the members that are new or have changed. Return whether the draft is now complete.
 
         Raises KafkaError(GROUP_ID_NOT_FOUND) if a member cannot be converted.
         """
@@ -87,7 +87,7 @@ class UpgradeDraft:
                 self.group.apply(part, member_id, None)
         work = 0
         for member_id, classic_member in classic.members.items():
-            # This is a plain tuple with the fields of `_Source`, because every slice compares it for every member.
+            # This is a plain tuple with the fields of `_Source`, because every step compares it for every member.
             source = (
                 classic.generation,
                 classic_member.protocols,
@@ -97,7 +97,7 @@ class UpgradeDraft:
             )
             if self._sources.get(member_id) == source:
                 continue
-            if work >= SLICE_WORK:
+            if work >= STEP_WORK:
                 return False
             work += self._convert_and_store(classic, classic_member)
             self._sources[member_id] = _Source(*source)
@@ -121,7 +121,7 @@ class UpgradeDraft:
 
 
 def continue_upgrade(classic: ClassicGroup, out: Outbox) -> None:
-    """Build the next slice of the group's draft, if it has one. The `UPGRADE` timer calls this."""
+    """Build the next step of the group's draft, if it has one. The `UPGRADE` timer calls this."""
     if classic.upgrade_draft is None:
         return
     try:
@@ -138,7 +138,7 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
     """Replace a classic group that has members with a consumer group, and return the new group.
 
     The caller starts the members' timers. Raises KafkaError GROUP_ID_NOT_FOUND if the group cannot be upgraded, and
-    COORDINATOR_LOAD_IN_PROGRESS if the draft needs more slices, in which case the client retries.
+    COORDINATOR_LOAD_IN_PROGRESS if the draft needs more steps, in which case the client retries.
     """
     if out.config.consumer_migration_policy not in ("bidirectional", "upgrade"):
         raise _cannot_upgrade(classic, "online upgrade is disabled")

@@ -5,13 +5,13 @@ Matching every pattern against every topic is too slow for a heartbeat, so it ha
 
 1. A heartbeat with a new pattern calls `validate`, which rejects invalid and overly costly patterns.
 2. Every heartbeat calls `refresh_if_outdated`, which starts to resolve all patterns of the group if that is needed.
-3. The `RESOLVE` timer calls `continue_resolving` until the work is done. Each call runs one *slice* of a few milliseconds.
-4. The last slice stores the results. If they have changed, it increases the group epoch, which leads to a new assignment.
+3. The `RESOLVE` timer calls `continue_resolving` until the work is done. Each call runs one step of a few milliseconds.
+4. The last step stores the results. If they have changed, it increases the group epoch, which leads to a new assignment.
 
-The results have only topics that ACLs allow the sender of the heartbeat in step 2 to describe.
+The results have only topics that ACLs allow the sender of the heartbeat in item 2 to describe.
 
 Patterns have RE2 syntax, as in Kafka, and must match the whole name. They come from clients, so their cost matters. RE2
-matches in linear time, whereas Python's `re` can take minutes for one name. Compiling cannot be split into slices, so
+matches in linear time, whereas Python's `re` can take minutes for one name. Compiling cannot be split into steps, so
 `validate` limits the constructs that make it slow.
 
 Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handleRegularExpressionsResult`.
@@ -28,10 +28,10 @@ from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.group.consumer.group import ConsumerGroup, Resolution
 from strandline_broker.group.consumer.records import Resolved
 from strandline_broker.group.modern.group import Part
-from strandline_broker.group.modern.slices import Computation, run_slice
+from strandline_broker.group.modern.steps import Computation, compute_step
 from strandline_broker.group.outbox import Outbox
 
-#: The kind of the timer that runs the next slice. Its key is (kind, group id).
+#: The kind of the timer that runs the next step. Its key is (kind, group id).
 RESOLVE = "resolve"
 
 #: A group's patterns are resolved at most this often.
@@ -57,7 +57,7 @@ _PATTERN_TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 # The estimated cost of matching one name, of checking its ACLs, and of compiling one pattern. One unit is about a
-# microsecond (see `modern.slices`).
+# microsecond (see `modern.steps`).
 _MATCH_WORK = 4
 _AUTHORIZE_WORK = 5
 _COMPILE_WORK = 50
@@ -179,13 +179,13 @@ def _resolution_of(results: dict[str, Resolved]) -> Resolution:
 
 
 def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
-    """Run the next slice, and store the results after the last one. The `RESOLVE` timer calls this."""
+    """Run the next step, and store the results after the last one. The `RESOLVE` timer calls this."""
     computation = group.resolving
     # Detach the computation while it runs. If it raises an exception, a later heartbeat can then start a new one.
     group.resolving = None
     if computation is None:
         return
-    results = run_slice(computation)
+    results = compute_step(computation)
     if results is None:
         group.resolving = computation
         out.arm((RESOLVE, group.group_id), 0)
@@ -247,7 +247,7 @@ def _resolve(
 ) -> Computation[dict[str, Resolved]]:
     """Match all patterns of the group against all topics, and return the results by pattern.
 
-    This generator yields the cost of each step, so that `run_slice` can pause it. Topics and members may change during a
+    This generator yields the cost of its work, so that `compute_step` can pause it. Topics and members may change during a
     pause, so it iterates over copies of the names and the patterns.
     """
     version, names = group.cluster.pattern_version, list(group.cluster.by_name)

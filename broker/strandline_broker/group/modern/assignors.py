@@ -13,7 +13,7 @@ that it has, and its *quota* is the number that it should have. For example, 7 p
 
 The assignors are generators, so that the caller can pause them and a large group does not block the event loop. A line
 such as `yield 1 + len(draft)` is no part of the result. It estimates the work since the previous `yield` in units of
-about a microsecond (see `slices`). The results depend only on the input, not on hash order.
+about a microsecond (see `steps`). The results depend only on the input, not on hash order.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from strandline_broker.group.modern.metadata import Topic
-from strandline_broker.group.modern.slices import Computation
+from strandline_broker.group.modern.steps import Computation
 
 #: Partitions by topic id. No topic has an empty set.
 Assignment: TypeAlias = Mapping[bytes, frozenset[int]]

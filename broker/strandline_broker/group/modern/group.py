@@ -124,8 +124,8 @@ class ModernGroup(ABC, Generic[M]):
         self.targets: dict[str, Assignment] = {}
         # For each topic name, the number of members and of regular expressions that subscribe to it.
         self.subscribed_topics: Counter[str] = Counter()
-        # None unless a target assignment is being computed. A large computation runs in short slices, and this function
-        # runs the next slice and returns whether that was the last one. See `target`.
+        # None unless a target assignment is being computed. A large computation runs in short steps, and this function
+        # runs the next step and returns whether that was the last one. See `target`.
         self.target_update: Callable[[Outbox], bool] | None = None
         # The cluster's version when `metadata_hash` was last compared with it. -1 forces the next comparison.
         self._checked_version = -1

@@ -14,7 +14,7 @@ For example, with 5 members and 2 partitions, each partition goes to 3 members. 
 the quota is 1. One member gets both partitions, and the other members get one each.
 
 The functions are generators, so that a large group does not block the event loop. Each `yield` reports an estimate of the
-work since the previous one (see `modern.slices`). The result depends only on the input, not on hash order.
+work since the previous one (see `modern.steps`). The result depends only on the input, not on hash order.
 
 Source: Kafka 4.2, `SimpleAssignor`, for the number of members per partition.
 """
@@ -26,7 +26,7 @@ from collections.abc import Sequence
 from typing import TypeAlias
 
 from strandline_broker.group.modern.assignors import Assignment, Subscriber, subscribers_by_topic
-from strandline_broker.group.modern.slices import Computation
+from strandline_broker.group.modern.steps import Computation
 
 NAME = "simple"
 

@@ -188,7 +188,7 @@ class ShareGroup(ModernGroup[Member]):
     def describe(self) -> MutableBody:
         """Return the group's entry in ShareGroupDescribe.
 
-        `members` is an iterator over a snapshot, so the caller can consume it in slices while the group changes.
+        `members` is an iterator over a snapshot, so the caller can consume it in steps while the group changes.
         """
         snapshot = [
             (member_id, member, self.current(member_id)) for member_id, member in self.members.items()

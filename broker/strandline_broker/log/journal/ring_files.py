@@ -1,7 +1,7 @@
 """The rings on a volume: creates them, replays logs from them, and deletes them when no token names them.
 
 A token whose ring is missing means a lost log, so a ring must outlive its tokens even after a power failure. A log
-therefore *holds* a ring until its token is durably gone. At startup, every log holds every ring until its replay.
+therefore holds a ring until its token is durably gone. At startup, every log holds every ring until its replay.
 
 The event loop may use `ids`, `unused_ids` and `take_replay_error`. Everything else runs in threads and may raise DiskError.
 Several threads may replay different logs at the same time.

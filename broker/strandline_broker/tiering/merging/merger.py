@@ -67,7 +67,7 @@ class BucketMerger:
         self._retry_at = 0.0
         # Exists while a merge waits for its slot or runs, and is set when `execute` ends.
         self._finished: asyncio.Event | None = None
-        # The manifest, the settings and the holds for which nothing was due.
+        # The manifest, the settings and the guarded ranges for which nothing was due.
         self._idle_for: tuple[object, ...] = ()
         # The pages that have no due run, and `RunRules.barriers`. Both are limited to the manifest's own parts.
         self._finished_pages: set[Name] = set()
@@ -87,7 +87,7 @@ class BucketMerger:
             return
         if self._failures and not archiver.may_merge:
             self._keep_failures_of([])
-        situation = (confirmed.name, archiver.partition.log.config, archiver.tier.guard.holds)
+        situation = (confirmed.name, archiver.partition.log.config, archiver.tier.guard.ranges)
         if situation == self._idle_for or not self._may_start():
             return
         self._forget_replaced_parts()
@@ -142,7 +142,7 @@ class BucketMerger:
             self._windows(),
             log_start=draft.log_start,
             last_entry_start=confirmed.parts[-1].start_offset if confirmed.parts else 0,
-            holds=archiver.tier.guard.holds,
+            guarded_ranges=archiver.tier.guard.ranges,
             barriers=frozenset(self._barriers),
         )
 

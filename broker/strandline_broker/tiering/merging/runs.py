@@ -3,7 +3,7 @@
 A *run* is a series of adjacent small entries that may become one object. `log.fragmentation` defines *small* and
 *window*. A run is *due* when a merge saves enough objects for the bytes that it writes again:
 
-    | large | run | run | held | run | growing run | last entry |
+    | large | run | run | guarded | run | growing run | last entry |
 
 New uploads extend the *growing run*. Merging all of it after every few uploads would copy its oldest records again and
 again, so its entries are merged only with others of a similar size. Every other run is complete, and is merged once.
@@ -45,7 +45,7 @@ class RunRules:
     log_start: int
     last_entry_start: int
     """The start of the manifest's last entry. New replicas and aligning leaders read that entry, so it is not merged."""
-    holds: tuple[tuple[int, int], ...] = ()
+    guarded_ranges: tuple[tuple[int, int], ...] = ()
     """The ranges of offsets whose objects are, or may be, missing or damaged."""
     barriers: frozenset[int] = frozenset()
     """The offsets at which an earlier merge found that two objects cannot be joined."""
@@ -70,7 +70,7 @@ class RunRules:
     def _is_exempt(self, part: Part) -> bool:
         if part.start_offset < self.log_start or part.end_offset > self.last_entry_start:
             return True
-        return any(start < part.end_offset and part.start_offset < end for start, end in self.holds)
+        return any(start < part.end_offset and part.start_offset < end for start, end in self.guarded_ranges)
 
 
 def due_runs(parts: Iterable[Part], rules: RunRules) -> list[Run]:

@@ -14,7 +14,7 @@ the *writer*, sends these steps to all leaders:
 
 A transaction commits by writing a *marker* to each of its partitions. Between Hold and Release, no broker is in the middle
 of that, so the ends of all partitions agree on which transactions are committed. Offsets comes before Cut, so that the
-results of the records that a group has consumed are in the logs before any log is cut. Only commits wait during the hold.
+results of the records that a group has consumed are in the logs before any log is cut. Only commits wait during the pause.
 Aborts, produce requests and fetches continue, and the slow uploads come after it.
 
 To *pin* an object is to keep it from being deleted (`deletions`). A *frozen* partition loses no records to retention or
@@ -52,12 +52,12 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.points.deletions import PinKeeper
     from strandline_cluster.view import ClusterView
 
-HOLD_LIMIT_S = 1.0
-"""The longest time for which commits are parked. The hold then ends by itself, and the attempt fails at Release."""
+PAUSE_LIMIT_S = 1.0
+"""The longest time for which commits are parked. The pause then ends by itself, and the attempt fails at Release."""
 MARKERS_LIMIT_S = 0.5
-"""How long the hold waits for the markers of earlier commits."""
+"""How long the pause waits for the markers of earlier commits."""
 STUCK_COMMIT_MS = 2_000
-"""The hold does not wait for a commit that has lacked a marker for this long."""
+"""The pause does not wait for a commit that has lacked a marker for this long."""
 WRITER_TIMEOUT_S = 15.0
 """An attempt ends after this long without a request."""
 COLLECT_WAIT_S = 1.0
@@ -152,7 +152,7 @@ class Participant:
         if self._timeout is not None:
             self._timeout.cancel()
         if attempt is not None:
-            self._transactions.hold.end()
+            self._transactions.commit_pause.end()
             if attempt.storing is not None:
                 attempt.storing.cancel()
             attempt.partitions.close()
@@ -194,7 +194,7 @@ class Participant:
     async def _hold(self) -> Response:
         """Park new commits and wait for the markers of earlier ones. Return the partitions that still lack a marker."""
         transactions, clock = self._transactions, self._clock
-        transactions.hold.begin(HOLD_LIMIT_S)
+        transactions.commit_pause.begin(PAUSE_LIMIT_S)
         deadline = clock.monotonic() + MARKERS_LIMIT_S
         stuck_before_ms = clock.now_ms() - STUCK_COMMIT_MS
         while clock.monotonic() < deadline:
@@ -236,10 +236,10 @@ class Participant:
                 attempt.offsets[key] = Capture(slot, "point")
 
     def _release(self, attempt: _Attempt) -> None:
-        was_still_holding = self._transactions.hold.end()
-        if not was_still_holding:
+        was_still_paused = self._transactions.commit_pause.end()
+        if not was_still_paused:
             raise AttemptError(
-                f"the steps took longer than the {HOLD_LIMIT_S:g} s for which commits may wait"
+                f"the steps took longer than the {PAUSE_LIMIT_S:g} s for which commits may wait"
             )
         _check_coordinators(attempt)
 
@@ -278,7 +278,7 @@ class Participant:
 def _check_coordinators(attempt: _Attempt) -> None:
     """Raise AttemptError if this broker has lost one of the coordinators that it had at Prepare.
 
-    The coordinator's successor is not part of the hold, so it may have sent commit markers while the partitions were
+    The coordinator's successor is not part of the pause, so it may have sent commit markers while the partitions were
     cut.
     """
     for slot in attempt.slots.values():

@@ -56,9 +56,9 @@ WRITE_CONCURRENCY = 16
 # The limit for elections while writes succeed slowly. Such writes usually wait for a webhook, and do not load the server.
 SLOW_ELECTION_CONCURRENCY = 64
 # After this time, the remaining Topic writes of one priority yield, so that Topics created meanwhile get their turn.
-TIME_SLICE_S = 2.0
+TIME_BUDGET_S = 2.0
 # After this time, the remaining elections yield, so that they are decided from current verdicts and the status gets a turn.
-ELECTION_TIME_SLICE_S = 4.0
+ELECTION_TIME_BUDGET_S = 4.0
 # How long to wait for the informer to show a write. A write that it still lacks causes a conflict in the next pass.
 OWN_WRITES_TIMEOUT_S = 2.0
 # Up to this many topic names are looked up by label. For more names, all PartitionSets are listed.
@@ -87,7 +87,7 @@ class Applied:
     failed: bool = False
     # Whether that has happened to an election.
     has_failed_election: bool = False
-    # Whether an election has yielded at the end of its time slice.
+    # Whether an election has yielded at the end of its time budget.
     has_postponed_election: bool = False
     # The duration of the slowest successful write.
     slowest_write_s: float = 0.0
@@ -221,8 +221,8 @@ class Writer:
             confirmed = await self._confirm_no_heirs(confirmed, applied)
             are_elections = priority is Priority.ELECTION
             limit = asyncio.Semaphore(self._election_concurrency if are_elections else WRITE_CONCURRENCY)
-            time_slice_s = ELECTION_TIME_SLICE_S if are_elections else TIME_SLICE_S
-            yield_at = asyncio.get_running_loop().time() + time_slice_s
+            time_budget_s = ELECTION_TIME_BUDGET_S if are_elections else TIME_BUDGET_S
+            yield_at = asyncio.get_running_loop().time() + time_budget_s
             async with asyncio.TaskGroup() as tasks:
                 for action in confirmed:
                     tasks.create_task(self._write(action, limit, yield_at, applied))

@@ -12,7 +12,7 @@ from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led,
 from tests.harness.txn.support import Driver
 
 from strandline_broker.api.handlers.api_versions import features
-from strandline_broker.coordinator.commit_hold import CommitHold
+from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.machine import Effects, Ticket, TxnPartition
@@ -30,7 +30,7 @@ class Coordinator:
     def __init__(self) -> None:
         self.driver = Driver()
         self.is_loading = False
-        self.hold = CommitHold(asyncio.get_running_loop())
+        self.commit_pause = CommitPause(asyncio.get_running_loop())
 
     add_partitions = TransactionCoordinator.add_partitions
     admit = TransactionCoordinator.admit

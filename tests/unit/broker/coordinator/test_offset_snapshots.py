@@ -391,7 +391,7 @@ def test_a_stop_writes_the_pending_snapshot(tmp_path: Path) -> None:
 def test_commits_continue_while_a_large_snapshot_is_encoded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(offset_snapshots, "SLICE_S", -1.0)
+    monkeypatch.setattr(offset_snapshots, "STEP_S", -1.0)
 
     async def test(world: World) -> None:
         groups = [f"g{number:02}" for number in range(30)]
@@ -427,7 +427,7 @@ def test_commits_continue_while_a_large_snapshot_is_encoded(
 def test_a_snapshot_is_discarded_if_its_epoch_ends_during_encoding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
-    monkeypatch.setattr(offset_snapshots, "SLICE_S", -1.0)
+    monkeypatch.setattr(offset_snapshots, "STEP_S", -1.0)
 
     async def test(world: World) -> None:
         for number in range(5):

@@ -132,7 +132,7 @@ def big(groups: int, partitions: int) -> Driver:
 
 
 @pytest.mark.parametrize(("groups", "partitions"), [(1, 1_700), (1_000, 2)])
-def test_expiry_runs_in_slices(groups: int, partitions: int) -> None:
+def test_expiry_runs_in_steps(groups: int, partitions: int) -> None:
     driver = big(groups, partitions)
     driver.now_ms = 60_000
     driver.carry_out(expire_offsets(driver.shard, driver.now_ms))
@@ -158,7 +158,7 @@ def test_an_expiry_that_cannot_be_written_waits_for_the_next_sweep() -> None:
     assert driver.shard.list_groups() == []
 
 
-def test_deleted_topics_go_in_slices() -> None:
+def test_deleted_topics_go_in_steps() -> None:
     driver = big(3, 600)
     driver.carry_out(driver.shard.topics_deleted(DeletedTopics(names=frozenset("ab")), 0))
     driver.run_until(0)

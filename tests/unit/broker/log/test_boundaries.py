@@ -27,7 +27,7 @@ from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.small_file_scrub import check_small_files
 from strandline_broker.log.small_files import (
     EPOCHS,
-    HOLDS,
+    GUARDED_RANGES,
     LOCAL_START,
     SMALL_FILES,
     TIER_START,
@@ -44,8 +44,8 @@ END = 12
 FAULTS = ("old", "damaged", "missing")
 
 EXCEPTIONS = {
-    ("tiered", "clean", HOLDS, "old"): "a valid list of holds shows no sign of a later hold",
-    ("tiered", "crash", HOLDS, "old"): "the same",
+    ("tiered", "clean", GUARDED_RANGES, "old"): "a valid list of ranges shows no sign of a later range",
+    ("tiered", "crash", GUARDED_RANGES, "old"): "the same",
     ("reset", "clean", LOCAL_START, "old"): "the start before a reset looks like a later DeleteRecords",
     ("reset", "crash", LOCAL_START, "old"): "the same",
     ("reset", "crash", LOCAL_START, "damaged"): "only the checkpoint from before the reset is left",
@@ -138,7 +138,7 @@ def tiered():
     volume.checkpoint()
     volume.log.compaction.reset(2)
     volume.log.advance_tier_start(2)
-    volume.log.boundaries.set_guard(DeletionGuard(holds=((7, 9),)))
+    volume.log.boundaries.set_guard(DeletionGuard(ranges=((7, 9),)))
     volume.offload(9)
     assert volume.log.boundaries.current == (6, 2, ((7, 9),))
     return volume
@@ -215,7 +215,9 @@ def test_the_manual_states_the_rules_of_the_table():
         assert f"| `{file.name}` | {file.if_damaged} | {if_missing} |" in manual
 
 
-@pytest.mark.parametrize("file", [EPOCHS, LOCAL_START, TIER_START, HOLDS], ids=lambda file: file.name)
+@pytest.mark.parametrize(
+    "file", [EPOCHS, LOCAL_START, TIER_START, GUARDED_RANGES], ids=lambda file: file.name
+)
 def test_a_missing_file_is_logged(file, caplog):
     disk = tiered().stop("clean")
     disk.remove(f"t-0/{file.name}")
@@ -225,7 +227,7 @@ def test_a_missing_file_is_logged(file, caplog):
 
 def test_the_epochs_protect_offloaded_records_if_no_other_file_is_left():
     disk = tiered().stop("clean")
-    for file in (TIER_START, HOLDS, TIMES):
+    for file in (TIER_START, GUARDED_RANGES, TIMES):
         disk.remove(f"t-0/{file.name}")
     Volume(disk).logs.close()
     assert Volume(disk).log.start_tiering().log_start == 0
@@ -262,25 +264,25 @@ def test_the_scrub_repairs_every_file(file, fault):
 @pytest.mark.parametrize("reopens", [False, True])
 def test_a_hold_that_could_not_be_written_stays_until_the_scrub_writes_it(reopens):
     volume = tiered()
-    volume.disk.fail_next("rename", errno.EIO, path_part=HOLDS.name)
-    volume.log.boundaries.set_guard(DeletionGuard(holds=((6, 9),)))
-    assert HOLDS.read(volume.disk, "t-0").value == ((7, 9),)
+    volume.disk.fail_next("rename", errno.EIO, path_part=GUARDED_RANGES.name)
+    volume.log.boundaries.set_guard(DeletionGuard(ranges=((6, 9),)))
+    assert GUARDED_RANGES.read(volume.disk, "t-0").value == ((7, 9),)
     if reopens:
         volume.log.fail("by the test")
         volume.log.reopen(NOW_MS)
     scrub(volume.log)
-    assert Volume(volume.stop("crash")).log.tier.held_from == 6
+    assert Volume(volume.stop("crash")).log.tier.guarded_from == 6
 
 
 def test_a_reset_applies_the_holds_of_the_records_that_it_will_copy():
     log = tiered().log
-    log.boundaries.set_guard(DeletionGuard(holds=((3, 5),)))
+    log.boundaries.set_guard(DeletionGuard(ranges=((3, 5),)))
     log.reset_to(2)
-    assert log.tier.held_from == 3
+    assert log.tier.guarded_from == 3
 
 
 def test_no_other_module_sets_a_start_offset_or_a_hold():
-    fields = {"local_start", "log_start", "wanted_start", "held_from", "guard"}
+    fields = {"local_start", "log_start", "wanted_start", "guarded_from", "guard"}
     source = Path(strandline_broker.__file__).parent
     writers = set()
     for path in (

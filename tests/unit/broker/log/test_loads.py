@@ -17,7 +17,7 @@ from strandline_broker.log import cold_reads
 from strandline_broker.log.cold_reads import READ_THREADS, ColdReads
 from strandline_broker.net.connection import Connection, Hub, Listener
 from strandline_broker.net.metrics import NetMetrics
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 
 
 def evicted(*sizes):
@@ -73,7 +73,7 @@ def test_a_response_to_a_slow_reader_waits_for_evicted_records(fails):
         hub = Hub(loop, handler, LIMITS, NetMetrics(), lambda _: None, reload=reads.reload)
         Connection(hub, stream, Listener("TEST")).start()
         stream.feed(loop)
-        handler.pendings[0][0].complete_now([FileSlice(file, 0, 100_000)])
+        handler.pendings[0][0].complete_now([FileRange(file, 0, 100_000)])
         if fails:
             disk.fail_next("load", errno.EIO)
         loop.now, stream.is_full = 30.0, False

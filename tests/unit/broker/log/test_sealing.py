@@ -44,5 +44,5 @@ def test_no_upload_frees_the_segments_from_a_hold_on() -> None:
     second = log.segments[1].base_offset
     assert log.tier is not None
     log.tier.raise_tiered_through(log.active.base_offset)
-    log.boundaries.set_guard(NO_GUARD._replace(holds=((second, second + 1),)))
+    log.boundaries.set_guard(NO_GUARD._replace(ranges=((second, second + 1),)))
     assert measure_log(log) == LocalBytes(log, released=log.active.size)

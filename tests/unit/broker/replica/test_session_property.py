@@ -29,7 +29,7 @@ from strandline_broker.net.connection import Pending
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.fetcher import FetchSettings, LeaderFetcher
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.disk import FileSlice
+from strandline_broker.seams.disk import FileRange
 from strandline_broker.wire.apis import ApiKey, RequestHeader
 from strandline_broker.wire.fetch import decode_fetch
 from strandline_broker.wire.fetch_tags import CompactionOffsets
@@ -63,7 +63,7 @@ class Link(Connection):
     def completed(self, pending, response, send_now=False):
         parts = response if isinstance(response, list | tuple) else [response]
         self.arrival.set_result(
-            b"".join(part.read() if isinstance(part, FileSlice) else bytes(part) for part in parts)
+            b"".join(part.read() if isinstance(part, FileRange) else bytes(part) for part in parts)
         )
 
     def close(self):
@@ -135,7 +135,7 @@ class Session:
             copy.raise_log_start(copy.high_watermark)  # the follower's own retention is faster
 
     def hold(self, original, copy):
-        original.start_tiering().hold(((1000, self.rng.randrange(1001, 2000)),))
+        original.start_tiering().guard_ranges(((1000, self.rng.randrange(1001, 2000)),))
 
     def compact(self, original, copy, removed_below=0):
         self.write(original, copy)
@@ -173,7 +173,7 @@ class Session:
 
 
 def state(partition):
-    holds = partition.tier.guard.holds if partition.tier else ()
+    holds = partition.tier.guard.ranges if partition.tier else ()
     return partition.log_start_offset, partition.high_watermark, partition.log.end_offset, holds
 
 

@@ -76,7 +76,7 @@ def test_large_unreleased_unchecked_and_held_segments_stay(monkeypatch):
         _, unreleased, unchecked, held = broker.logs
         unreleased.tier.tiered_through = 3
         unchecked.boundaries.set_guard(NO_GUARD._replace(checked_through=6))
-        held.boundaries.set_guard(NO_GUARD._replace(holds=((9, 12),)))
+        held.boundaries.set_guard(NO_GUARD._replace(ranges=((9, 12),)))
         assert await broker.check() == [50, 49, 48, 47]
 
     virtually(test)

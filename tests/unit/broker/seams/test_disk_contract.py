@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 
-from strandline_broker.seams.disk import Disk, DiskError, File, FileSlice
+from strandline_broker.seams.disk import Disk, DiskError, File, FileRange
 from strandline_broker.seams.local_disk import LocalDisk
 
 MakeDisk = Callable[[Path], Disk]
@@ -158,7 +158,7 @@ def test_a_closed_file_cannot_be_used(disk: Disk) -> None:
 
 def test_a_removed_file_stays_readable_through_its_handle(disk: Disk) -> None:
     file = _file(disk, "a", b"still here")
-    part = FileSlice(file, 6, 4)
+    part = FileRange(file, 6, 4)
     disk.remove("a")
     assert not disk.exists("a")
     assert len(part) == 4

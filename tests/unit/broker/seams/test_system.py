@@ -16,7 +16,7 @@ from tests.harness.manual_clock import ManualClock
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
-from strandline_broker.net.buffers import BrokenSliceError, _send_file
+from strandline_broker.net.buffers import BrokenRangeError, _send_file
 from strandline_broker.seams import system
 from strandline_broker.seams.local_disk import LocalDisk
 
@@ -72,7 +72,7 @@ def test_without_proc_the_boot_id_comes_from_sysctl(tmp_path, monkeypatch, resul
 
 
 @pytest.mark.parametrize(
-    ("code", "error"), [(errno.ENOTCONN, ConnectionError), (errno.EIO, BrokenSliceError)]
+    ("code", "error"), [(errno.ENOTCONN, ConnectionError), (errno.EIO, BrokenRangeError)]
 )
 def test_sendfile_does_not_blame_the_file_for_a_disconnected_client(code, error):
     stream = Mock(sendfile=Mock(side_effect=OSError(code, os.strerror(code))))

@@ -15,9 +15,9 @@ from tests.simulation.seams import SimClock
 
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.disk_health import (
+    COOLDOWN_FIRST_S,
+    COOLDOWN_MAX_S,
     FREE_BYTES,
-    HOLD_FIRST_S,
-    HOLD_MAX_S,
     RELAPSE_S,
     RESERVE_BYTES,
     RESERVE_FILE,
@@ -41,8 +41,8 @@ def fall_ill(health: DiskHealth, now: float) -> float:
 def test_a_disk_becomes_writable_again_after_a_short_delay() -> None:
     health = DiskHealth()
     assert health.writable
-    assert fall_ill(health, 10.0) == HOLD_FIRST_S
-    assert health.next_trial_s(10.0 + HOLD_FIRST_S) == TRIAL_INTERVAL_S, "asking does not heal a disk"
+    assert fall_ill(health, 10.0) == COOLDOWN_FIRST_S
+    assert health.next_trial_s(10.0 + COOLDOWN_FIRST_S) == TRIAL_INTERVAL_S, "asking does not heal a disk"
     health.succeeded(12.0)
     assert health.writable
     assert health.failures == 1
@@ -55,8 +55,8 @@ def test_the_delay_grows_for_a_disk_that_fills_repeatedly() -> None:
         now += held[-1]
         health.succeeded(now)
         now += RELAPSE_S / 2
-    assert held == [1, 2, 4, 8, 16, HOLD_MAX_S, HOLD_MAX_S]
-    assert fall_ill(health, now + RELAPSE_S) == HOLD_FIRST_S, "that is long ago"
+    assert held == [1, 2, 4, 8, 16, COOLDOWN_MAX_S, COOLDOWN_MAX_S]
+    assert fall_ill(health, now + RELAPSE_S) == COOLDOWN_FIRST_S, "that is long ago"
 
 
 class Sized(SimDisk):
@@ -166,7 +166,7 @@ def test_free_space_that_cannot_be_written_to_is_not_enough() -> None:
             made.watch.write_failed(DiskError(errno.EIO, "the test broke it"))
             since = made.loop.time()
             await made.until_writable(60)
-            assert made.loop.time() - since > HOLD_FIRST_S + TRIAL_INTERVAL_S / 2
+            assert made.loop.time() - since > COOLDOWN_FIRST_S + TRIAL_INTERVAL_S / 2
 
     watched(test)
 

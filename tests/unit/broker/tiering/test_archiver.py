@@ -303,7 +303,7 @@ def test_a_leader_with_other_segments_repairs_the_records_that_it_has() -> None:
         archiver.scrub()
         await settled(archiver)
         assert [(loss.start_offset, loss.end_offset) for loss in archiver.losses] == [(0, start)]
-        assert tier.held_from > partition.log.end_offset
+        assert tier.guarded_from > partition.log.end_offset
         for entry in archiver.state.published.entries[1:]:
             await check_deeply(world.bucket, KEYS, entry, BatchCheck, with_indexes=True)
 

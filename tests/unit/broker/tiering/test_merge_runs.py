@@ -57,7 +57,7 @@ def test_a_run_obeys_the_topic_and_the_index():
 
 
 def test_held_and_partly_deleted_entries_are_exempt():
-    assert due([100] * 10, offsets_each=10, log_start=5, holds=((55, 56),)) == [(10, 4)]
+    assert due([100] * 10, offsets_each=10, log_start=5, guarded_ranges=((55, 56),)) == [(10, 4)]
 
 
 def test_windows_follow_retention_and_differ_between_partitions():

@@ -8,14 +8,14 @@ from types import SimpleNamespace
 import pytest
 from tests.harness.fetch_rows import encode_fetch_response, encode_small_fetch_response
 
-from strandline_broker.seams.disk import DiskError, FileSlice
+from strandline_broker.seams.disk import DiskError, FileRange
 from strandline_broker.wire.fetch import SMALL_RESPONSE_BYTES
 
 TOPIC, OTHER = bytes(range(16)), bytes(range(1, 17))
 
 
 def records(length, pread=lambda length, offset: b"r" * length):
-    return FileSlice(SimpleNamespace(pread=pread), 0, length)
+    return FileRange(SimpleNamespace(pread=pread), 0, length)
 
 
 def row(found=b"", aborted=None):
@@ -28,7 +28,7 @@ def test_a_small_response_has_the_same_bytes(length, aborted):
     topics = {TOPIC: [row(aborted=aborted), row(records(length), aborted)], OTHER: [row()] * 130}
     for content in (topics, {}):
         parts = encode_fetch_response(17, 5, 0, 6, list(content.items()))
-        expected = b"".join(part.read() if isinstance(part, FileSlice) else part for part in parts)
+        expected = b"".join(part.read() if isinstance(part, FileRange) else part for part in parts)
         assert encode_small_fetch_response(5, 6, content) == expected
 
 

@@ -11,7 +11,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import migration, patterns
 from strandline_broker.group.consumer.heartbeat import validate
-from strandline_broker.group.modern import slices, target
+from strandline_broker.group.modern import steps, target
 from strandline_broker.group.requests import (
     DeleteOffsetsRequest,
     FetchOffsetsRequest,
@@ -203,8 +203,8 @@ class FailingCoordinator(Coordinator):
 @pytest.mark.parametrize("seed", range(8))
 def test_the_state_equals_the_compacted_log_and_no_partition_has_two_owners(seed, monkeypatch):
     if seed % 2:
-        monkeypatch.setattr(slices, "SLICE_WORK", 20)
-        monkeypatch.setattr(target, "SLICE_WORK", 20)
+        monkeypatch.setattr(steps, "STEP_WORK", 20)
+        monkeypatch.setattr(target, "STEP_WORK", 20)
     rng = random.Random(seed)
     coordinator = FailingCoordinator(rng, a=7, b=5, c=3)
     clients = RandomClients(coordinator, rng)
@@ -364,8 +364,8 @@ def classic_group(size):
     return coordinator, consumers
 
 
-def test_a_large_group_is_upgraded_in_slices_and_includes_changes_made_meanwhile(monkeypatch):
-    monkeypatch.setattr(migration, "SLICE_WORK", 1)
+def test_a_large_group_is_upgraded_in_steps_and_includes_changes_made_meanwhile(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_WORK", 1)
     coordinator, (leaver, *others) = classic_group(4)
     new, log_size = Consumer("new"), len(coordinator.log)
     assert coordinator.beat(new)["error_code"] is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
@@ -386,7 +386,7 @@ def test_a_large_group_is_upgraded_in_slices_and_includes_changes_made_meanwhile
 
 
 def test_an_upgrade_is_abandoned_if_the_new_member_does_not_retry(monkeypatch):
-    monkeypatch.setattr(migration, "SLICE_WORK", 1)
+    monkeypatch.setattr(migration, "STEP_WORK", 1)
     coordinator, _ = classic_group(3)
     coordinator.beat(Consumer("new"))
     assert coordinator.group.upgrade_draft is not None

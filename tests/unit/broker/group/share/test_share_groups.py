@@ -19,7 +19,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.modern.assignors import Subscriber
 from strandline_broker.group.modern.metadata import Topic
-from strandline_broker.group.modern.slices import SLICE_WORK, run_slice
+from strandline_broker.group.modern.steps import STEP_WORK, compute_step
 from strandline_broker.group.share import assignor, heartbeat, lifecycle
 
 
@@ -45,24 +45,24 @@ def test_the_assignor_is_balanced_and_stable_as_members_come_and_go():
         count = sum(topic.partition_count for topic in topics.values())
         for _ in range(8):
             previous = [old for old in result if rng.random() < 0.8] + [{}] * rng.randint(1, 5)
-            result = run_slice(computation(topics, previous))
+            result = compute_step(computation(topics, previous))
             holders = Counter(partition for one in result for partition in flat(one))
             assert (len(holders), set(holders.values())) == (count, {-(-len(result) // count)})
             sizes = [len(flat(one)) for one in result]
             assert 0 < min(sizes) >= max(sizes) - 1
-            assert run_slice(computation(topics, result)) == result
+            assert compute_step(computation(topics, result)) == result
 
 
 def test_a_new_member_takes_only_its_own_share_from_the_others():
     topics = topics_of(6, 6)
-    before = run_slice(computation(topics, [{}] * 3))
-    after = run_slice(computation(topics, [*before, {}]))
+    before = compute_step(computation(topics, [{}] * 3))
+    after = compute_step(computation(topics, [*before, {}]))
     assert all(flat(new) < flat(old) and len(new) == 2 for old, new in zip(before, after[:3], strict=True))
 
 
-def test_a_large_assignment_is_computed_in_slices():
+def test_a_large_assignment_is_computed_in_steps():
     work = list(computation(topics_of(*[200] * 100), [{}] * 1000))
-    assert max(work) < SLICE_WORK < sum(work)
+    assert max(work) < STEP_WORK < sum(work)
 
 
 def joined(config=None, **topics):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 
-class CommitHold:
-    """The hold of one broker. It lapses by itself, so that a failed writer cannot block commits."""
+class CommitPause:
+    """The pause of one broker. It lapses by itself, so that a failed writer cannot block commits."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -14,17 +14,17 @@ class CommitHold:
         self._released = asyncio.Event()
         self._began = 0.0
         self.last_s = 0.0
-        """How long the last hold lasted."""
+        """How long the last pause lasted."""
 
     def begin(self, limit_s: float) -> None:
         """Park commits until `end` is called, for at most `limit_s`."""
-        assert self._lapse is None, "holds do not overlap"
+        assert self._lapse is None, "pauses do not overlap"
         self._released.clear()
         self._began = self._loop.time()
         self._lapse = self._loop.call_later(limit_s, self.end)
 
     def end(self) -> bool:
-        """Let commits continue. Return whether they were held without a break until now."""
+        """Let commits continue. Return whether they were parked without a break until now."""
         lapse, self._lapse = self._lapse, None
         if lapse is not None:
             lapse.cancel()
@@ -33,6 +33,6 @@ class CommitHold:
         return lapse is not None
 
     async def wait(self) -> None:
-        """Return when there is no hold. The caller must decide its commit without yielding to the event loop."""
+        """Return when there is no pause. The caller must decide its commit without yielding to the event loop."""
         while self._lapse is not None:
             await self._released.wait()

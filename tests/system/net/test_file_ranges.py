@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.harness.net.support import ReadOnlyFile, Serving, file_range, frame, run, serving, until
 
-from strandline_broker.net.buffers import COPIED_SLICE_BYTES
+from strandline_broker.net.buffers import COPIED_RANGE_BYTES
 from strandline_broker.net.metrics import CloseReason
 
 
@@ -32,7 +32,7 @@ def test_file_ranges_of_all_sizes_between_other_responses(
     async def scenario() -> None:
         file = ReadOnlyFile(log_file, descriptor=descriptor)
         async with serving() as here:
-            ranges = [(0, 1), (5, 100), (9, COPIED_SLICE_BYTES), (3, COPIED_SLICE_BYTES + 1), (7, 300_000)]
+            ranges = [(0, 1), (5, 100), (9, COPIED_RANGE_BYTES), (3, COPIED_RANGE_BYTES + 1), (7, 300_000)]
             for offset, length in ranges:
                 here.handler.files[b"%d" % offset] = file_range(file, offset, length)
             here.handler.files[b"0 bytes"] = file_range(file, 0, 0)

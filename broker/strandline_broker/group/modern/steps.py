@@ -1,4 +1,4 @@
-"""Runs long computations in slices, so that they never block the event loop.
+"""Runs long computations in steps, so that they never block the event loop.
 
 A computation is a generator that yields the work it has done since its last yield. One unit of work takes about a
 microsecond. Counting work instead of time keeps the state machine deterministic.
@@ -12,14 +12,14 @@ from typing import TypeAlias, TypeVar
 T = TypeVar("T")
 Computation: TypeAlias = Generator[int, None, T]
 
-SLICE_WORK = 8_000
+STEP_WORK = 8_000
 
 
-def run_slice(computation: Computation[T]) -> T | None:
-    """Continue a computation for one slice. Return its result, or None if it needs another slice."""
+def compute_step(computation: Computation[T]) -> T | None:
+    """Continue a computation for one step. Return its result, or None if it needs another step."""
     work = 0
     try:
-        while work < SLICE_WORK:
+        while work < STEP_WORK:
             work += next(computation)
     except StopIteration as finished:
         result: T = finished.value
