@@ -3,7 +3,7 @@
 As in Kafka, the coordinators of groups and transactions store their state as records in internal topics. Strandline splits
 each coordinator in two, so that its rules can be tested without a disk, a network or a clock:
 
-- A *shard* is a state machine that holds the state of one partition of an internal topic. It does no I/O.
+- A shard is the state machine of one partition of an internal topic. It does no I/O.
 - The *runtime* rebuilds the shard by replaying that partition. It then passes inputs to the shard: requests, expired
   timers and the results of appends.
 

@@ -4,8 +4,8 @@ Many failures cannot be returned to a client, because they happen in the backgro
 
 - A *problem* is a condition that lasts, such as uploads that keep failing. A component calls `Problems.report` when the
   problem begins, and `Problems.clear` when it is over.
-- An *incident* is a single event: damaged records were repaired, or were found to be lost.
-- A *verification* is the time at which a *scrub*, the background search for damage, last finished a partition.
+- A *damage incident* is a single event: damaged records were repaired, or were found to be lost.
+- A *verification* is the time at which a scrub last finished a partition.
 
 The broker's monitoring exports the registry, and the operator turns it into conditions in the status of Kubernetes
 resources. A component therefore needs no other code to reach the user. The registry only informs, and never affects a

@@ -6,7 +6,7 @@ following:
 
 1. It configures logging, memory allocation and core dumps.
 2. It raises the open file limit, and fits the broker's own limits into it.
-3. It opens the *cluster store*, which holds the cluster's state in Kubernetes or in an SQLite file.
+3. It opens the cluster store.
 4. It starts the broker, and waits for SIGTERM, SIGINT or a fatal failure.
 5. It stops the broker, prints any failures, and returns the exit code.
 

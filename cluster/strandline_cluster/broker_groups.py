@@ -1,9 +1,9 @@
 """Groups of brokers, which keep a broker's failure cheap in a large cluster. This module does no I/O.
 
-A *slice* is one stored object with the state of up to `SLICE_SIZE` consecutive partitions of a topic. When a broker
-fails, every slice with a replica on that broker must be written, and every broker receives each of those writes. If
-each slice were spread over the whole cluster, one failure would rewrite nearly all slices. The replicas of a slice are
-therefore placed within one *group* of `GROUP_SIZE` brokers. That also limits the peers that a broker replicates with.
+When a broker fails, every slice with a replica on that broker must be written, and every broker receives each of those
+writes. If each slice were spread over the whole cluster, one failure would rewrite nearly all slices. The replicas of a
+slice are therefore placed within one *group* of `GROUP_SIZE` brokers. That also limits the peers that a broker replicates
+with.
 
 The brokers form a ring in which racks alternate, and the nodes of each rack alternate. A group is any run of
 consecutive brokers in the ring. With a ring A B C D and a group size of 3, the groups would be ABC, BCD, CDA and DAB.

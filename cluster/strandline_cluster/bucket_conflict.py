@@ -5,7 +5,7 @@ does not know, for example because the store was restored from a backup or a clo
 Writing to such a bucket could damage the other data, so brokers record the conflict in an annotation on the
 ClusterState:
 
-1. A broker finds that the bucket is newer, and opens an *incident*, which is a named occurrence of the conflict.
+1. A broker finds that the bucket is newer, and opens an incident.
 2. If the cluster lost the bucket while it was running, it writes a *contest*. This empty object in the bucket tells the
    other cluster to remove nothing.
 3. An administrator accepts the incident by name. This starts a *takeover*, after which this cluster uses the bucket.

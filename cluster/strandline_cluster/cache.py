@@ -3,9 +3,9 @@
 `ClusterCache` receives lists and watch events, and reports each difference as a `Change`. It uses no I/O and no clock, so
 tests can feed it directly. Its subclass `ClusterView`, in `view.py`, feeds it from the store.
 
-The partitions of a topic are stored in one or more PartitionSet objects, which are called slices. The cache joins the
-slices of a topic into a `TopicView`. A topic is *visible* to clients until it is deleted, and *hidden* from then until its
-slices are removed. An object is *lost* if it has disappeared from the store although Strandline did not delete it.
+The partitions of a topic are stored in one or more slices, which the cache joins into a `TopicView`. A topic is *visible*
+to clients until it is deleted, and hidden from then until its slices are removed. An object is *lost* if it has disappeared
+from the store although Strandline did not delete it.
 
 A broker saves the cache, so that it can start while the store is unavailable. The copy has one full state, followed by any
 number of appended changes. Each checksum is the CRC-32 of the JSON that follows it, as eight hexadecimal digits:
@@ -14,9 +14,8 @@ number of appended changes. Each checksum is the CRC-32 of the JSON that follows
     {"cluster": ..., "objects": ..., "lost": ..., "position": ...}
     CHECKSUM {"objects": ..., "gone": ..., "position": ...}
 
-Three more terms appear below:
+Two more terms appear below:
 
-- A deleted topic is *purged* once the ClusterState lists its id, which allows brokers to delete its data.
 - If the store is restored from a backup, it is older than the cache. A *recovery* writes the newer objects back (see
   `recovery.py`). The recovery is *held* while it waits for a user to correct or accept objects that may be outdated.
 - The cache's *provenance* (`view_provenance.py`) records the store versions that the cache has reached, and the lost

@@ -1,6 +1,6 @@
 """The state of a flush, and the rules by which all of its participants judge its progress (design 7.6). Does no I/O.
 
-Brokers normally upload records to the bucket with a delay. A *flush* uploads everything that was committed before it was
+Brokers normally upload records to the bucket with a delay. A flush uploads everything that was committed before it was
 requested, for example before the cluster is suspended. The brokers coordinate through the cluster store:
 
 1. The requester sets the annotation `ANNOTATION_REQUEST` on the Cluster to a new value.
@@ -14,8 +14,6 @@ requested, for example before the cluster is suspended. The brokers coordinate t
 
 A report identifies the duties by a digest, so its size does not grow with the number of partitions. If a leadership
 moves, the digest no longer matches, and the phase waits for a new report.
-
-A *slice* is one PartitionSet object, which holds some or all of the partitions of a topic.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Saves a broker from parsing the partitions that it has no replica of (design section 4.2).
 
-A *slice* is one PartitionSet object, which holds some or all of the partitions of a topic. Every broker watches all
-slices, but in a large cluster it has replicas in only a few. Parsing the others would cost time for every change, and
-the garbage collector would scan the results.
+Every broker watches all slices, but in a large cluster it has replicas in only a few. Parsing the others would cost time
+for every change, and the garbage collector would scan the results.
 
 `read_slice` therefore leaves the partitions of such a slice as JSON, inside a `LazyPartitions`. This needs little
 memory, because the broker already keeps each slice's JSON for its copy on disk. The price is that every access parses

@@ -1,7 +1,7 @@
 """The two topic settings of a mirrored topic (design section 6.8).
 
-A mirrored topic is a copy of a topic in another cluster, its *source*. The *copier* is the process that copies the records.
-It stores its progress as the committed offsets of the groups that this module names.
+A mirrored topic is a copy of a topic in another cluster, its *source*. The copier stores its progress as the committed
+offsets of the groups that this module names.
 
     following ──`mirror.promoted=true`──▶ promoted
 

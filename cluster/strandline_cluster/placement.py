@@ -5,8 +5,7 @@ first in-sync replica, so the second replica is the leader's *successor*. Each b
 brokers, so that they share its load if it fails. The functions are pure and deterministic, so two concurrent controllers
 choose the same placement.
 
-A *slice* is one PartitionSet object, which holds up to `SLICE_SIZE` partitions of a topic. A large cluster divides its
-brokers into groups (`broker_groups`), and places all replicas of a slice within one group.
+A large cluster divides its brokers into groups (`broker_groups`), and places all replicas of a slice within one group.
 
 Users can place new partitions themselves, like Kafka's manual assignment, with an annotation on the Topic:
 

@@ -1,15 +1,14 @@
 """Tells brokers, the operator and the command line how far a recovery from an older store has come. Does no I/O.
 
-Each broker keeps a *view*, which is its own copy of the objects in the cluster store. If the store is restored from a
-backup, the views are newer than the store, and acting on the store's objects could lose data. The cluster recovers in
-these steps:
+If the cluster store is restored from a backup, the brokers' views are newer than the store, and acting on the store's
+objects could lose data. The cluster recovers in these steps:
 
 1. A broker that notices the older store *freezes* its view, so that the old objects do not replace the newer ones.
 2. The broker *announces* the frozen view in its Lease, so that the views of all brokers can be compared.
 3. The newest view is written back to the store. This is the *write-back*.
 
-Each recovery starts a new *era*, which is a number in the ClusterState that only increases. An announcement carries the
-era of its view, so announcements from before the recovery no longer apply. `model.recovery` defines the records.
+Each recovery starts a new era. An announcement carries the era of its view, so announcements from before the recovery no
+longer apply. `model.recovery` defines the records.
 """
 
 from __future__ import annotations

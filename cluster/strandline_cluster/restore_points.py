@@ -1,8 +1,7 @@
 """The state of a cluster's restore points, which is an annotation on the ClusterState (design 7.8). Does no I/O.
 
-A *restore point* is a state of the cluster in the bucket to which a restore can return. One broker, the *writer*, takes
-a point at a fixed interval, and updates the annotation by compare-and-swap. The controller copies the state to
-`Cluster.status.restorePoint`.
+One broker, the *writer*, takes a restore point at a fixed interval, and updates the annotation by compare-and-swap. The
+controller copies the state to `Cluster.status.restorePoint`.
 
 Deletions in the bucket wait while the newest point may need the data, and brokers read the annotation to find out
 whether they must wait. So that deletions do not wait forever, a point that is not replaced within `lifetime_ms` is

@@ -1,6 +1,6 @@
 """The rules that let several teams share one Cluster without access to each other's data. This module does no I/O.
 
-A *tenant* is a Kubernetes namespace to which the Cluster has granted a prefix of Kafka names. For example, the tenant
+A tenant is a Kubernetes namespace to which the Cluster has granted a prefix of Kafka names. For example, the tenant
 `shop` with the prefix `shop.` may declare the topic `shop.orders` and the user `shop.checkout` in its own namespace. Its
 ACLs may name only resources that start with `shop.`, and topics that other tenants *share* with it for reading. The
 *Cluster's author* is the administrator who controls the Cluster object and its namespace.

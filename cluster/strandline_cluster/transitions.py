@@ -11,16 +11,13 @@ result with `patches`, which tests the original epochs, so that only one of two 
   replication factor. Below that size, the high watermark does not advance.
 - The *ELR* is the set of eligible leader replicas (KIP-966). They left the ISR while the high watermark could not advance,
   so they still have every acknowledged record and may be elected.
-- A broker's *log generation* is a number that changes whenever its volume may have lost records. The ISR and the ELR list
-  (broker, generation) pairs. A log is *intact* if its broker still has the listed generation, and otherwise *replaced*.
-- An *incarnation* is one run of a broker's process. A restart changes it, even if the log is intact.
+- The ISR and the ELR list (broker, log generation) pairs. A log is *intact* if its broker still has the listed generation,
+  and otherwise *replaced*.
 - A *draining* broker is shutting down or cannot write to its disk, so partitions should stop depending on it.
 - A *demoted* broker is much slower than the others. It leads only if no healthy ISR member can, and stays out of each ISR
   that has enough healthy members without it (`is_kept_out`).
 - A *disconnected* broker runs, but its Lease has expired. It serves its last roles, and may not learn of new ones.
-- The *bucket* is the object storage to which leaders upload records. A partition is *recovering* while the bucket may have
-  records that its leader lacks.
-- A PartitionSet, or *slice*, is the stored object with the state of up to `SLICE_SIZE` partitions of one topic.
+- A partition is *recovering* while the bucket may have records that its leader lacks.
 
 **Rules.** The first functions are the predicates that protect acknowledged records. Without any one of them, a short
 sequence of failures loses such a record (design sections 3.2 to 3.4). Transitions call them through a `Rules` value, so

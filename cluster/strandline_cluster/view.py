@@ -1,6 +1,6 @@
 """Keeps an in-memory copy of the cluster's objects current, as a Kubernetes informer does.
 
-Brokers and the controller read the cluster's state far too often to ask the store each time. Each has a *view* instead:
+Brokers and the controller read the cluster's state far too often to ask the store each time. Each has a view instead:
 `ClusterCache` holds the objects and answers queries, and its subclass `ClusterView` fills it from the store.
 
 **Following a kind.** One task for each kind of object repeats these steps (`_follow`):
@@ -13,11 +13,10 @@ Brokers and the controller read the cluster's state far too often to ask the sto
 After a failed request, the kind is not fresh until its next list. The view keeps the last known objects meanwhile, so that
 brokers continue to serve clients while the store is unavailable.
 
-**Large clusters.** The state of partitions is stored in PartitionSets, also called *slices*. Listing those of a large
-cluster takes many seconds and loads the API server, so this kind has three refinements. `WatchProbe` postpones the periodic
-list while it can show that the watch works. Brokers that all need a list start it at different times
-(`wait_for_turn_to_list`). And a temporary watch keeps applying events during that wait and the list
-(`_keep_slices_current`).
+**Large clusters.** Listing the PartitionSets of a large cluster takes many seconds and loads the API server, so this kind
+has three refinements. `WatchProbe` postpones the periodic list while it can show that the watch works. Brokers that all
+need a list start it at different times (`wait_for_turn_to_list`). And a temporary watch keeps applying events during that
+wait and the list (`_keep_slices_current`).
 
 **Restored stores.** If an administrator restores the store from a backup, the store is older than the view, and following
 it could lose acknowledged records. A broker's view therefore has a `ViewGuard`, which checks lists and events before they

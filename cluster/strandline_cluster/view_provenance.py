@@ -1,14 +1,14 @@
 """What a broker saves with its view, so that the cluster store can be rebuilt from it. This module does no I/O.
 
-Each broker keeps a copy of the cluster's objects, its *view*, and saves it on its volume. If the store is restored from an
-old backup or loses objects, the brokers write their copies back (design sections 11.5 and 11.9). That needs two things
-besides the current objects, and `Provenance` holds both:
+Each broker saves its view on its volume. If the store is restored from an old backup or loses objects, the brokers write
+their copies back (design sections 11.5 and 11.9). That needs two things besides the current objects, and `Provenance` holds
+both:
 
 - The view's *position*: how far it has followed the store, and whether it has stopped following (is *frozen*). The
   positions of all brokers show which view is the newest.
 - The *lost* objects. An object is lost if it disappears from the store although Strandline never deletes it in that state.
-  For example, deleting the namespace removes the PartitionSets (*slices*) of topics that are in use. Brokers stop using a
-  lost object, but keep its last version. Otherwise every view would follow the deletion, and no copy would be left.
+  For example, deleting the namespace removes the slices of topics that are in use. Brokers stop using a lost object, but
+  keep its last version. Otherwise every view would follow the deletion, and no copy would be left.
 
 A saved view consists of a full copy, followed by appended changes. `ClusterCache` includes the results of `encode_position`
 and `encode_lost` in them, and passes them to `load` when it reads them again.

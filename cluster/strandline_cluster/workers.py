@@ -1,7 +1,7 @@
 """The contract between the operator and the pods that it runs for Mirrors and Tables. This module does no I/O.
 
 A Mirror copies topics from another Kafka cluster, and a Table writes a topic's records to an Iceberg table. The operator
-does neither itself. For each such resource it runs a *worker*: a Mirror's *copier*, or a Table's *writer*.
+does neither itself. For each such resource it runs a *worker*: a Mirror's copier, or a Table's *writer*.
 
 The worker and the operator both write the resource's status, but never the same field:
 

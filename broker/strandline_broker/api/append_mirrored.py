@@ -1,9 +1,9 @@
 """AppendMirrored (key 10001), version 0: Strandline's own request, which is not advertised (design section 6.8).
 
 A mirror copies a topic from another cluster, its *source*, and every record must keep its offset. Produce cannot do that,
-because the leader assigns the offsets. The mirror's *copier*, a client of both clusters, therefore sends the source's
-batches with this request. The local topic is *following* while it accepts these requests and no producers. After the
-migration it is *promoted*, and the reverse applies.
+because the leader assigns the offsets. The mirror's copier therefore sends the source's batches with this request. The
+local topic is *following* while it accepts these requests and no producers. After the migration it is *promoted*, and the
+reverse applies.
 
 The handler takes these steps for each partition of a request:
 

@@ -10,8 +10,7 @@ happens if the client lacks the permission:
 An unauthorized client must not learn which resources exist. Handlers therefore authorize before they look anything up, and
 omit unauthorized resources that the client did not name.
 
-`Access` applies the cluster's ACLs, which it reads from the *view*, this broker's cached copy of the cluster state. It
-allows everything in three cases:
+`Access` applies the cluster's ACLs, which it reads from the view. It allows everything in three cases:
 
 - Authorization is off: neither `Cluster.spec.authorization` nor the broker's `authorizer_class_name` is set.
 - The connection uses the inter-broker listener, where only brokers can authenticate. No ACL or principal name gives a

@@ -1,7 +1,7 @@
 """Applies the admin requests of Kafka clients by writing objects to the cluster store.
 
-Kafka's controller would append a record to its metadata log. Strandline keeps the desired state in the *cluster store*,
-usually the Kubernetes API server, and the broker that receives a request writes to the store itself:
+Kafka's controller would append a record to its metadata log. Strandline keeps the desired state in the cluster store, and
+the broker that receives a request writes to the store itself:
 
 - *Topic*: topics, their settings and their replication factor (`api.topic_changes`).
 - *PartitionSet*: elections, reassignments and the throttles of internal topics (`api.partition_changes`).
@@ -16,8 +16,8 @@ Other brokers and the operator write to the same objects, so every change is a c
 3. Write the change, on the condition that the data it was computed from is unchanged.
 4. If the condition fails, start again (`run_change`). The code of step 2, often a callback named `decide`, may therefore
    run several times.
-5. Wait until the change appears in the *view*, this broker's cached copy of the store (`wait_until_seen`). Requests are
-   served from the view, so the client could otherwise fail to read its own write.
+5. Wait until the change appears in this broker's view (`wait_until_seen`). Requests are served from the view, so the client
+   could otherwise fail to read its own write.
 """
 
 from __future__ import annotations

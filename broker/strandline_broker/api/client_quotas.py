@@ -12,9 +12,8 @@ Muting alone would not limit a client that simply reconnects. A fetch that would
 response, as in Kafka. For the other limits, the meter remembers when its pause ends, and the first request of a new
 connection waits until then (`ClientQuotas.holds`).
 
-Quotas have two sources. Those of users and client ids are stored in AccessRules objects. A *tenant*, a Kubernetes
-namespace that shares the cluster with others, can also have byte rates, which the ClusterState records. All users of the
-tenant share those rates, and a user's own quota cannot raise them.
+Quotas have two sources. Those of users and client ids are stored in AccessRules objects. A tenant can also have byte rates,
+which the ClusterState records. All users of the tenant share those rates, and a user's own quota cannot raise them.
 
 Quotas cost almost nothing while none is set, because a request then only tests `on_produce`, `on_fetch` or `on_request`.
 Otherwise each connection caches its meters until the quotas change.

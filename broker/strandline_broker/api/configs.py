@@ -8,8 +8,7 @@ the new overrides from the latest stored ones, validates them, and writes them t
 overrides of brokers and groups are in the ClusterState object. A topic's change takes a longer way:
 
 1. This module writes the overrides to the Topic object.
-2. The operator combines them with the cluster's defaults, and writes the result to the topic's *slices*. These are the
-   PartitionSet objects from which brokers read the state of the topic's partitions.
+2. The operator combines them with the cluster's defaults, and writes the result to the topic's slices.
 3. This module waits until every slice shows the new values, and only then responds.
 
 Tools often read all settings of a resource, edit one, and send all of them back. `api.repeated_defaults` removes the

@@ -175,8 +175,8 @@ class Producer(Protocol):
 class PartitionHandle(Protocol):
     """A partition on this broker, as handlers see it. It is the leader, unless it came from `BrokerApi.replica`.
 
-    With tiered storage, older records are moved to an object store, the *bucket*. The log then starts at an earlier offset
-    than its local part does.
+    With tiered storage, older records are moved to the bucket. The log then starts at an earlier offset than its local part
+    does.
     """
 
     @property
@@ -274,7 +274,7 @@ class PartitionHandle(Protocol):
         """Return how many existing records a consumer passed over in an offset reset, and the offset where it resumed.
 
         `skip_start` is the deleted offset whose fetch caused the reset. A consumer that then resumes after the log start,
-        for example at the log end, *jumps* over records that still exist (`replica.skips`). Both values are -1 if there
+        for example at the log end, jumps over records that still exist (`replica.skips`). Both values are -1 if there
         was no jump.
         """
         ...

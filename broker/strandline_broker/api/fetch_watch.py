@@ -16,9 +16,9 @@ Other changes send no notification, for example a new log start offset or a new 
 all partitions finds them. It runs every `FULL_SCAN_INTERVAL_S`, and for every fetch that ends without the records that it
 has waited for.
 
-A fetch that waits for records is *parked*, and the watch passes notifications on to it. If a notification arrives while no
-fetch is parked, the watch marks the partition as changed and unsubscribes, because more notifications would add nothing. A
-session that its client has abandoned thus costs each partition only one notification.
+The watch passes notifications on to a parked fetch. If a notification arrives while no fetch is parked, the watch marks the
+partition as changed and unsubscribes, because more notifications would add nothing. A session that its client has abandoned
+thus costs each partition only one notification.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
 """Connects the handlers of the group APIs to the group coordinator, which often cannot respond at once.
 
 A commit of offsets is acknowledged only when it is replicated, and JoinGroup waits for the other members. A handler
-therefore gives the coordinator a *ticket*, an object through which the coordinator sends the response when it has one:
+therefore gives the coordinator a ticket, an object through which the coordinator sends the response when it has one:
 
 1. The handler checks the permissions, and creates a `PendingGroupRequest` as the ticket.
 2. The handler passes the ticket to the coordinator, and also returns it to the connection. The connection is then *muted*,
    which means that it handles no further request until this one has its response.
 3. The coordinator calls `respond` or `reject` on the ticket. If the connection has closed by then, the call does nothing.
 
-The coordinator consists of *shards*, one for each partition of `__consumer_offsets` that this broker leads. A request that
-names several groups can involve several shards, and a `ResponseCollector` joins their results into one response.
+The coordinator has a shard for each partition of `__consumer_offsets` that this broker leads. A request that names several
+groups can involve several shards, and a `ResponseCollector` joins their results into one response.
 
 The rest of the module has the checks and the response rows that several handlers share. A handler rejects unknown and
 unauthorized partitions itself, and `merge_topics` adds those to the coordinator's response.

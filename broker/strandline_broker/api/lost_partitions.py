@@ -1,8 +1,7 @@
 """Lets Metadata and DescribeTopicPartitions report lost partitions as unavailable instead of deleted.
 
-The cluster store keeps the state of a topic's partitions in PartitionSet objects. Each holds one *slice* of up to
-`SLICE_SIZE` partitions. A slice is *lost* if its object has disappeared from the store although the topic was not deleted.
-The *view*, which is this broker's copy of the store, then ends the topic before that slice:
+The cluster store keeps the state of a topic's partitions in slices. A slice is *lost* if it has disappeared from the store
+although the topic was not deleted. This broker's view then ends the topic before that slice:
 
     slice 0: partitions   0-99    stored    in the view
     slice 1: partitions 100-199   lost      omitted

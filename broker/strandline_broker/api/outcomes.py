@@ -16,8 +16,8 @@ Ordinary successful requests record nothing, so the end of a streak must be infe
     Produce   the high watermark advances, or nothing fails for `PRODUCE_QUIET_S`
     Fetch     the records at that offset arrive from the bucket, or nothing fails for `FETCH_QUIET_S`
 
-The *bucket* is the object store that holds the older records of tiered topics. A streak also ends when this broker stops
-leading the partition. A coordinator's writes to its partition of an internal topic count as Produce requests.
+A streak also ends when this broker stops leading the partition. A coordinator's writes to its partition of an internal
+topic count as Produce requests.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """Applies the admin requests that change the state of partitions directly, without the operator.
 
 Most admin requests edit a topic's Topic object in the cluster store, and the operator then updates the topic's
-PartitionSets. A PartitionSet is the stored object with the leaders, replicas and settings of one *slice* of the topic,
-which is a range of consecutive partitions. Two kinds of requests cannot go through a Topic, so the broker writes the
-PartitionSet itself:
+PartitionSets. Two kinds of requests cannot go through a Topic, so the broker writes the PartitionSet itself:
 
 - Elections and reassignments (`change_partitions`), because a Topic's spec has no fields for them.
 - Replication throttles of internal topics (`change_internal_topic`), because these topics have no Topic object.

@@ -4,8 +4,7 @@ A broker does not change a topic itself. It writes the desired state to the clus
 server, and the operator applies it. Two types therefore describe a topic here:
 
 - A `Topic`, or *Topic object*, is the stored resource with the desired state.
-- A `TopicView` is the topic as this broker *serves* it now. It comes from the *view*, the broker's cached copy of the
-  store.
+- A `TopicView` is the topic as this broker *serves* it now. It comes from the view.
 
 A request takes three steps:
 

@@ -14,8 +14,8 @@ clients from changing what is managed through manifests in Git:
 | `CreatedByKafka` | Create topics, change the topics that clients created, and administer groups, leaders and users. |
 | `None` | Only produce, consume, and commit or delete offsets. |
 
-The second concerns *tenants*, which are namespaces that own the topics with a certain name prefix and may have limits
-(`cluster.tenancy`). The operator enforces these limits again, because concurrent requests can each pass the check here.
+The second concerns the prefixes and limits of tenants (`cluster.tenancy`). The operator enforces these limits again,
+because concurrent requests can each pass the check here.
 
 The checks read the `view`, this broker's cached copy of the cluster store. Only `find_topic` reads the store itself. A
 *factor* is a replication factor.

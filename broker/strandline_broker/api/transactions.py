@@ -1,8 +1,8 @@
 """Retries, partition names and error codes that the handlers of transactional requests share.
 
 A transaction ends in two steps. The coordinator first stores the decision to commit or abort, and responds to EndTxn. It
-then writes a *marker*, a control record with that decision, to each partition of the transaction. Until all markers are
-written, the coordinator rejects the producer's next transaction with CONCURRENT_TRANSACTIONS.
+then writes a marker with that decision to each partition of the transaction. Until all markers are written, the coordinator
+rejects the producer's next transaction with CONCURRENT_TRANSACTIONS.
 
 Produce and TxnOffsetCommit meet that error when they *verify* a write, which means that they ask the coordinator whether
 the partition belongs to the producer's open transaction. `retry_while_concurrent` hides the short gap from the client.

@@ -1,9 +1,9 @@
 """A broker's group coordinator, which routes requests to shards and passes cluster changes to all of them.
 
 Each group belongs to one partition of `__consumer_offsets`, which its id determines. The broker that leads that
-partition keeps the partition's groups in a state machine called a *shard*. API handlers change a group through
-`GroupCoordinator.run`, and read it through `GroupCoordinator.shard`. A change takes a *ticket*, the handle through
-which the response is sent later, because the response may have to wait for replication or for other members.
+partition keeps the partition's groups in a shard. API handlers change a group through `GroupCoordinator.run`, and read it
+through `GroupCoordinator.shard`. A change takes a ticket, because the response may have to wait for replication or for
+other members.
 
 The group logic is in the `group` package. `GroupMemoryLimits` limits the memory that all groups use together.
 

@@ -1,10 +1,9 @@
 """Loads a coordinator's state machine from its partition's log without blocking the event loop.
 
-A coordinator keeps its state in memory and records every change in an internal topic. The state machine for one
-partition of that topic is a *shard*, and a `Slot` holds the shard together with its partition. When a broker becomes
-the partition's leader, it must rebuild the shard before it serves requests. It always replays the log. After a restore
-from the object storage bucket, it also *aligns* the log, which means that it appends the offsets that only the bucket
-has.
+A coordinator keeps its state in memory and records every change in an internal topic. A `Slot` holds one partition of that
+topic together with its shard. When a broker becomes the partition's leader, it must rebuild the shard before it serves
+requests. It always replays the log. After a restore from the object storage bucket, it also *aligns* the log, which means
+that it appends the offsets that only the bucket has.
 
 *Replay.* A worker thread reads the log. Decoding and replay run on the event loop in steps of 2 ms, because a thread would
 hold the GIL for 5 ms at a time. The garbage collector is paused meanwhile, because each full collection would scan

@@ -6,9 +6,9 @@ at 150, and the consumer resets to the end at 200. If every offset holds a recor
 records and 50 existing ones. The group coordinator uses a `LossChecker` to report such counts.
 
 A record that a group never read is *lost* if it was deleted first, and *skipped* if it still existed. Leaders remember the
-evidence: a *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE, and a *jump* is the range
-of existing records that it passed next. Each group shard keeps its counts in a *ledger*, and a *check* updates the counts
-of one committed offset. `group.losses` has the rules, and this module queries the leaders.
+evidence: a *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE, and a jump may follow it.
+Each group shard keeps its counts in a *ledger*, and a *check* updates the counts of one committed offset. `group.losses`
+has the rules, and this module queries the leaders.
 
 Offsets that have moved are checked in the background, because leaders forget skips. A periodic *round* checks all of
 them. Between rounds, a ledger can mark an offset as *urgent* and call `LossChecker.wake` to have it checked at once.

@@ -1,8 +1,8 @@
 """Delivers the markers of decided transactions to the partition leaders, retrying until each is confirmed.
 
-A transaction ends when each of its partitions has a *marker*, the control record that says whether it committed or
-aborted. Once a shard of the transaction coordinator has decided the outcome, it passes the decision to `MarkerSender`.
-On the partition's leader, `MarkerWriter` appends the marker. Each marker goes through these states:
+A transaction ends when each of its partitions has a marker. Once a shard of the transaction coordinator has decided the
+outcome, it passes the decision to `MarkerSender`. On the partition's leader, `MarkerWriter` appends the marker. Each marker
+goes through these states:
 
     decided ──▶ queued for the leader ───────sent────▶ confirmed, or the topic was purged: reported to the shard
                      ▲                          └──▶ rejected, timed out, or no leader: retried after `RETRY_S`
@@ -12,10 +12,9 @@ One task per destination broker sends the queued markers, up to `MAX_PARTITIONS`
 because an outcome that reaches only some partitions would break atomicity. Delivery stops only when the shard is unloaded,
 and the next coordinator then resumes it from the log.
 
-A deleted topic is *hidden*, and can be undeleted, until its data is *purged*. Hidden partitions also get markers,
-because the transaction would otherwise still be open after an undelete. A new topic can reuse the name of a hidden one,
-so markers are addressed by topic id. A partition that was recorded without a topic id gets one marker for each topic
-that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
+Hidden partitions also get markers, because the transaction would otherwise still be open after an undelete. A new topic can
+reuse the name of a hidden one, so markers are addressed by topic id. A partition that was recorded without a topic id gets
+one marker for each topic that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
 
 Source: Apache Kafka 4.2, `TransactionMarkerChannelManager`, `TransactionMarkerRequestCompletionHandler`.
 """

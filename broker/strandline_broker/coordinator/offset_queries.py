@@ -1,9 +1,8 @@
 """Queries the leaders of many partitions for offsets, whether a leader is this broker or another one.
 
 A group's coordinator stores committed offsets, but only a partition's leader knows which records exist. The coordinator
-therefore queries the leaders to find out how many records a group has yet to read or has missed. Two terms describe
-missed records. A *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE. A *jump* is the
-range of existing records that the consumer passed next.
+therefore queries the leaders to find out how many records a group has yet to read or has missed. Missed records are in a
+jump or a *skip*, which is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE.
 
 A query has the form of a row in ListOffsets. Three ranges of timestamps are Strandline's own, for brokers only:
 

@@ -5,7 +5,7 @@ Such a transaction is an *orphan*. If a topic is deleted or may have been undele
 until the coordinators have been queried. A check has four steps:
 
 1. Query all transaction coordinators, and drop the suspects that one of them knows.
-2. Refresh the *view*, which is this broker's copy of the cluster's metadata, to learn the current coordinators.
+2. Refresh the view to learn the current coordinators.
 3. Query the coordinators again about the remaining suspects.
 4. Abort the suspects that are still unknown.
 

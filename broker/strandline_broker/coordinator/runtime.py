@@ -9,8 +9,7 @@ machines to the log, the clock and the waiting requests. A partition of the topi
               │                └ a recovering partition first appends the offsets from the bucket
               └── epoch over, or its log failed: unloaded; waiting requests get NOT_COORDINATOR
 
-A *shard* is the state machine of one partition of the topic, for example the groups whose ids hash to that partition. A
-*slot* binds a shard to one leader epoch. A shard turns each input into `Effects`: records, responses and timers.
+A *slot* binds a shard to one leader epoch. A shard turns each input into `Effects`: records, responses and timers.
 
 The runtime executes the effects that a shard decides on. The records of one input become one batch, appended in the
 shard's epoch, and dependent responses are sent once the high watermark passes it. All methods run on the event loop.

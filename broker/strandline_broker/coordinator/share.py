@@ -1,9 +1,8 @@
 """A broker's share coordinator, which collects operations for its shards and deletes the state of purged topics.
 
-A *share partition* is one topic partition as one share group consumes it. Its delivery progress must survive a change
-of leader, so it is stored in `__share_group_state`. Each partition of that topic has a state machine, called a *shard*,
-on the broker that leads it. `ShareCoordinator.submit` queues an operation for a shard. The queued operations run
-together in the next iteration of the event loop, so that they can share an append.
+A share partition's delivery progress must survive a change of leader, so it is stored in `__share_group_state`. Each
+partition of that topic has a shard on the broker that leads it. `ShareCoordinator.submit` queues an operation for a shard.
+The queued operations run together in the next iteration of the event loop, so that they can share an append.
 
 The rules are in the `share.coordinator` package. `__share_group_state` is created on first use: this module requests it
 from the controller, and callers retry until it exists.

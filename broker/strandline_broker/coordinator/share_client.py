@@ -1,9 +1,8 @@
 """Sends operations on share state to their coordinators: the `ShareStateStore` of a broker.
 
-*Share state* records how far a share group has processed one partition. It is stored in a partition of
-`__share_group_state`, whose leader is its *coordinator*. `ShareStateClient` hides where that coordinator is. Each
-method starts a *call* and returns a future. A call makes one attempt after another while the coordinator is moving,
-loading or unreachable, and fails if it has no result after `DEADLINE_S`.
+Share state is stored in a partition of `__share_group_state`, whose leader is its *coordinator*. `ShareStateClient` hides
+where that coordinator is. Each method starts a *call* and returns a future. A call makes one attempt after another while
+the coordinator is moving, loading or unreachable, and fails if it has no result after `DEADLINE_S`.
 
 An operation for this broker goes straight to its coordinator. The others wait in a queue per broker until the loop
 iteration ends, and those of one API and one group then share a request. A request occupies its connection until its records

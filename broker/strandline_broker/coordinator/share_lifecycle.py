@@ -1,8 +1,8 @@
 """Initializes and deletes share state on behalf of a broker's share groups.
 
-A share group's record is kept by the group coordinator, but its delivery progress in each partition, the *share state*,
-is kept by share coordinators that may be on other brokers. No single write can update both. A *change* therefore has
-three steps, and a new coordinator can resume it after any of them:
+A share group's record is kept by the group coordinator, but its share state is kept by share coordinators that may be on
+other brokers. No single write can update both. A *change* therefore has three steps, and a new coordinator can resume it
+after any of them:
 
 1. Commit to the group's record that the partitions are being initialized or deleted.
 2. Call the share coordinator of each partition.

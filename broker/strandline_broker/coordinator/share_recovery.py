@@ -1,8 +1,8 @@
 """Recovers share groups from the bucket's snapshots of `__share_group_state` (design section 7.1).
 
 The internal topics are not copied to the object storage bucket record by record. The bucket holds *snapshots* of their
-state instead, and a restored cluster rebuilds its share groups from them. A *share partition* is one topic partition as
-one share group consumes it. Its *batches* are ranges of offsets with their delivery state and delivery count.
+state instead, and a restored cluster rebuilds its share groups from them. A share partition's *batches* are ranges of
+offsets with their delivery state and delivery count.
 
 A snapshot has the format of group offsets. It holds each share partition's start offset, leader epochs and batches, under
 the topic id instead of the topic name. After a restore, the share coordinator recreates the state from its own partition's

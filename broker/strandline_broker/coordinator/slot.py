@@ -1,9 +1,8 @@
 """Binds a shard to an internal topic partition that this broker leads, and tracks the shard's pending appends.
 
-A *shard* is a coordinator's state machine for one partition of its internal topic, for example the groups whose ids
-hash to that partition. Its state is valid only while this broker leads the partition without interruption, because
-another leader may append records. `runtime.CoordinatorRuntime` therefore creates a new `Slot`, with an empty shard, for
-each leader epoch. A `PendingBatch` holds the responses that must wait until a batch of the shard is replicated.
+A shard's state is valid only while this broker leads its partition without interruption, because another leader may append
+records. `runtime.CoordinatorRuntime` therefore creates a new `Slot`, with an empty shard, for each leader epoch. A
+`PendingBatch` holds the responses that must wait until a batch of the shard is replicated.
 """
 
 from __future__ import annotations

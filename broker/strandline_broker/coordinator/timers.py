@@ -1,9 +1,8 @@
 """The timers of a coordinator's shards, which all share one `loop.call_at`.
 
-A *shard* is the state machine for one partition of a coordinator's internal topic. Shards need many timers, such as one
-for the session of each group member. A timer is identified by its *owner* and by a *key* that the owner chooses, so all
-timers of a shard can be dropped together. Its *payload* is an integer that is passed back when it fires. A heap orders
-the timers by deadline, and the event loop is only told about the earliest one.
+Shards need many timers, such as one for the session of each group member. A timer is identified by its *owner* and by a
+*key* that the owner chooses, so all timers of a shard can be dropped together. Its *payload* is an integer that is passed
+back when it fires. A heap orders the timers by deadline, and the event loop is only told about the earliest one.
 
 Every heartbeat extends a session, so postponing a timer must be cheap. It only overwrites the timer's deadline, and the
 heap entry is moved when it reaches the top. Cancelling a timer also leaves its entry in the heap. Such obsolete entries are

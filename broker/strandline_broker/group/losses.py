@@ -8,7 +8,7 @@ A group can miss records in two ways:
 For example, a stopped group has committed offset 100, and retention moves the log start to 150. The group has lost 50
 offsets. A consumer then starts, gets OFFSET_OUT_OF_RANGE, continues at the end of the partition at 400, and commits. The
 250 records from 150 on are skipped. The partition's leader remembers both steps. It calls the deleted range from 100 to 150
-a *skip*, and the existing range from 150 to 400 a *jump*. So skips add to the lost records, and jumps add to the skipped
+a *skip*, and the existing range from 150 to 400 a jump. So skips add to the lost records, and jumps add to the skipped
 records. Deleted records cannot be examined, so losses are counted in offsets.
 
 Offsets alone do not prove a loss. A committed offset below the log start is called *overtaken*, but a running consumer may

@@ -2,7 +2,7 @@
 
 An *input* is a request, a timer, or the outcome of an earlier append. `GroupShard` creates an `Outbox` for each input and
 passes it, always named `out`, to the code that handles the input. That code adds records, responses and timers. The shard
-then returns them to the runtime as `Effects`. A *ticket* is a request that waits for its response.
+then returns them to the runtime as `Effects`.
 
 The records of one input are appended as one batch, which is committed or fails some time later. Everything that depends on
 this outcome is kept in an `Append`, which outlives the outbox. For example:

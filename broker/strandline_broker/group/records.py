@@ -5,8 +5,8 @@ and a new coordinator rebuilds the state from them with `GroupShard.replay`. The
 can read the topic.
 
 A key is an int16 record type followed by the fields that identify the subject. A value is an int16 version followed by that
-version's fields. A record without a value is a *tombstone*, and deletes the subject. Version 4 is *flexible* (KIP-482): its
-lengths are varints, and it ends with optional tagged fields.
+version's fields. A tombstone deletes the subject. Version 4 is *flexible* (KIP-482): its lengths are varints, and it ends
+with optional tagged fields.
 
 | key type | subject | value versions read | written, as by Kafka 4.2 |
 |---|---|---|---|

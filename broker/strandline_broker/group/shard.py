@@ -7,14 +7,12 @@ that a request names, and passes the request to the module for that type of grou
 The shard uses no clock and no I/O, so tests can run it deterministically. Its life has these steps:
 
 1. The runtime calls `GroupShard.replay` for every record of the partition, and then `GroupShard.loaded`.
-2. It feeds the shard *inputs*: requests and timers, each with the current time. A request comes with a *ticket*, through
-   which it gets its response. Each input returns `Effects`, which list the records to append, the responses to send and the
-   timers to set.
+2. It feeds the shard *inputs*: requests and timers, each with the current time. A request comes with a ticket. Each input
+   returns `Effects`, which list the records to append, the responses to send and the timers to set.
 3. It reports the outcome of each append with `GroupShard.append_committed` or `GroupShard.append_failed`.
 4. It calls `GroupShard.unload` when the broker loses the partition.
 
-A request is *parked* if the shard keeps its ticket and responds during a later input, as when a JoinGroup waits for the
-other members.
+The shard keeps the ticket of a parked request, and responds during a later input.
 
 Consumer groups and share groups change their state as soon as they append a record, before the record is committed. A
 failover could lose that state, so no member may learn of it yet. Their responses therefore wait for the shard's newest

@@ -159,7 +159,7 @@ class Boundaries:
         """Start with the boundaries in `decision`, which was derived from the files in `evidence`.
 
         Nothing is written here, so that a log can be opened on a full disk. A lost or wrong file is written with the next
-        change, or by the *scrub*, which is the periodic check of the log's files.
+        change, or by the scrub.
         """
         bounds = decision.bounds
         self._disk = disk

@@ -1,8 +1,8 @@
 """The log cleaner, which chooses the next log to compact and replaces its segments with compacted ones.
 
 A compacted log needs to keep only the latest record for each key. A *cleaning* is one pass over a log that removes the
-older records. It also removes expired *tombstones*, which are records that delete their key, and expired transaction
-*markers*, which commit or abort a transaction. The part of a log that no cleaning has covered yet is *dirty*.
+older records. It also removes expired tombstones and expired transaction markers. The part of a log that no cleaning has
+covered yet is *dirty*.
 
 `LogCleaner` repeatedly picks the log with the largest dirty fraction and runs a `Cleaning` for it. It sleeps only when
 no log needs cleaning. The records themselves are read and written by a `Worker` (see `cleaner_worker.py`).

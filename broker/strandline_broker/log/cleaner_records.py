@@ -6,10 +6,10 @@ Compaction keeps only the latest record for each key, and needs two passes over 
 2. `select_records` picks the records of a batch that no later record supersedes. `rewrite_batch` builds a new batch from
    them. If none is left but the batch's header is still needed, `empty_batch` builds a batch without records.
 
-A *tombstone* is a record with a null value, which deletes its key. It must stay long enough for consumers to see it. The
-first cleaning that retains a tombstone therefore gives its batch a *delete horizon* (KIP-534), the time after which a later
-cleaning may remove the tombstone. The horizon is stored in place of the batch's base timestamp. Record timestamps are
-relative to that field, so they are encoded again at this point. In all other cases, records are copied byte for byte.
+A tombstone must stay long enough for consumers to see it. The first cleaning that retains a tombstone therefore gives its
+batch a *delete horizon* (KIP-534), the time after which a later cleaning may remove the tombstone. The horizon is stored in
+place of the batch's base timestamp. Record timestamps are relative to that field, so they are encoded again at this point.
+In all other cases, records are copied byte for byte.
 
 A batch that loses records keeps its offset range, producer epoch, sequence numbers, leader epoch, codec and timestamp type.
 It also keeps its base timestamp, whereas Kafka resets that to the timestamp of the first retained record. Record timestamps

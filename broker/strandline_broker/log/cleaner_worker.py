@@ -13,9 +13,8 @@ Python code in a thread would make every request on the event loop wait for the 
 The input is sealed segments, which never change, and the output is `.cleaned` files, which have no readers. The worker
 therefore need not know whether the log still exists.
 
-A *tombstone*, which is a record that deletes its key, must stay long enough for consumers to see it. The first cleaning
-gives its batch a *delete horizon*, which lies `delete.retention.ms` in the future. After that time the tombstone has
-*expired*, and a cleaning may remove it.
+A tombstone must stay long enough for consumers to see it. The first cleaning gives its batch a *delete horizon*, which lies
+`delete.retention.ms` in the future. After that time the tombstone has *expired*, and a cleaning may remove it.
 
 Records of aborted transactions are removed, and those of committed transactions are compacted normally. A marker is
 retained while any batch of its transaction remains, and then for `delete.retention.ms` like a tombstone, because a consumer

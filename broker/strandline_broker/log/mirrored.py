@@ -1,6 +1,6 @@
 """Validates the batches that a mirror copies from another cluster, and converts them for this log. It does no I/O.
 
-A mirror's *copier* fetches batches from a partition of the *source* cluster and sends them to this partition's leader
+A mirror's copier fetches batches from a partition of the *source* cluster and sends them to this partition's leader
 with AppendMirrored. The batches keep their offsets. The handler of that request uses this module as follows:
 
 - `validate_batches` checks the headers, and moves the producer ids into a range that local producers do not use.

@@ -5,7 +5,7 @@ A data directory has one directory per log, whose name shows the log's state:
 | directory | meaning |
 |---|---|
 | `orders-3` | the log of partition 3 of the topic "orders" |
-| `orders-3.<topic id>-stray` | a *hidden* log: its topic was deleted, but its data is kept until the topic is purged |
+| `orders-3.<topic id>-stray` | a hidden log: its topic was deleted, but its data is kept until the topic is purged |
 | `orders-3.<unique id>-diverged` | a log with committed records that its partition has lost |
 | `orders-3.<unique id>-delete` | a directory that is being removed |
 

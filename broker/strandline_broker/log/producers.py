@@ -19,8 +19,8 @@ The log keeps each producer's epoch and last five batches. A leader validates cl
 Entries are immutable, so a failed write can restore the previous ones. Each batch creates a new entry, and compiled code
 creates an object of a plain class much faster than a named tuple or a dataclass.
 
-A transaction is *open* in this log from its first batch until its *marker*, the control batch with which the transaction
-coordinator commits or aborts it. The transaction is *settled* once that marker is below the high watermark.
+A transaction is *open* in this log from its first batch until its marker. The transaction is *settled* once that marker is
+below the high watermark.
 
 A transactional batch is accepted only if its transaction is open, or if the coordinator has just confirmed that
 the partition belongs to the transaction. `verify` starts this verification. A marker that arrives before the batch cancels

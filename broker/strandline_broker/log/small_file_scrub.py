@@ -1,9 +1,8 @@
 """Finds and repairs damage in the small files and the producer snapshots of an open log.
 
 The *small files* are the checkpoints next to a log's segments (`small_files.py`). The broker depends on them when it
-opens the log, so damage could stay unnoticed until a restart, when the correct values are gone. The *scrub*, the
-broker's periodic verification of stored data, therefore calls `check_small_files` while the log still has those values
-in memory.
+opens the log, so damage could stay unnoticed until a restart, when the correct values are gone. The scrub therefore calls
+`check_small_files` while the log still has those values in memory.
 
 A thread reads each file while the log stays in use. If the log wrote to its files during the read, a difference would
 prove nothing, so the result is discarded.

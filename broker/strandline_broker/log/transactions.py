@@ -3,8 +3,8 @@
 Such a consumer needs two facts. `Transactions` keeps the undecided transactions in memory, which determine how far the
 consumer may read. `TransactionIndex` stores the aborted transactions of a segment, whose records the consumer must skip.
 
-A transaction begins with its first batch and ends with its *marker*, a control batch that commits or aborts it. The
-transaction is *settled* when its marker is below the high watermark:
+A transaction begins with its first batch and ends with its marker. The transaction is *settled* when its marker is below
+the high watermark:
 
     begin ──▶ open ──marker appended──▶ ended ──marker replicated─▶ settled
                ▲                          │

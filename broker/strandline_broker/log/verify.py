@@ -10,8 +10,8 @@ use, so `check_segment` works in three phases:
 A wrong index is rebuilt at once. Damaged batches are recorded in `Segment.damage` and reported to `Log.watcher`, because
 their repair needs another copy.
 
-A transaction can begin in one segment and end in a later one with its *marker*, the batch that commits or aborts it.
-Segments are therefore checked in order, and `SeenTransactions` carries the open transactions from one to the next.
+A transaction can begin in one segment and end in a later one with its marker. Segments are therefore checked in order, and
+`SeenTransactions` carries the open transactions from one to the next.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Maintains a broker's own Lease: acquires it at startup, renews it periodically and releases it at shutdown.
 
 Each broker has a Kubernetes Lease object in the cluster store. If the broker stops renewing it, the controller considers
-the broker dead and elects other leaders. An *incarnation* is the unique id of one run of a broker process, and the Lease
-names the current incarnation as its holder.
+the broker dead and elects other leaders. The Lease names the broker's current incarnation as its holder.
 
 The Lease announces that the broker is alive and describes it, but grants no authority. Safety comes from epochs and
 generations, so a broker keeps serving when renewals fail because the store is unavailable (invariant 3). The broker must

@@ -1,10 +1,10 @@
 """Builds the cluster overview that the status page displays.
 
 The page sends its request to one broker, but no single broker has all the data. Every broker knows the leaders and
-replicas of all partitions, from its *view* (its cached copy of the cluster's Kubernetes objects). Other data is local:
-the sizes and byte rates of a broker's replicas, its disk usage, and the lags of the groups that it coordinates. This
-local data is the broker's *share* of the overview. The term is unrelated to Kafka's share groups, which appear here only
-in the fields `share_losses` and `share_failures` and in `Overview.deliveries`.
+replicas of all partitions from its view. Other data is local: the sizes and byte rates of a broker's replicas, its disk
+usage, and the lags of the groups that it coordinates. This local data is the broker's *share* of the overview. The term is
+unrelated to Kafka's share groups, which appear here only in the fields `share_losses` and `share_failures` and in
+`Overview.deliveries`.
 
     page ──/v1/overview──▶ broker ──/v1/share──▶ every other broker
 

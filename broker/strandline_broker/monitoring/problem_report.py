@@ -3,7 +3,7 @@
 The components of a broker record three things in `strandline_broker.problems`:
 
 - A *problem* is something that is wrong now, such as a failing upload. It lasts until the component clears it.
-- An *incident* is a past event: damaged records were either repaired or lost.
+- A *damage incident* is a past event: damaged records were either repaired or lost.
 - A *verification* is the time at which a copy of a partition was last checked for damage.
 
 Incidents and verifications name a *tier*, which is where the copy is stored: on the broker's volume or in the bucket.

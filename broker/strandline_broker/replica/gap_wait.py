@@ -15,9 +15,8 @@ offset at the gap, while `replica.repair` looks for an intact (*good*) copy of t
 | every replica and the bucket have responded to the leader without a good copy | the leader gives up |
 | the Cluster's annotation `strandline.io/accept` names the incident | every replica with these gaps gives up |
 
-The *incident* is a short name for the gaps, which the reported problem shows to the administrator. A replica that has
-given up accepts the risks above and continues with its incomplete state, but it still retries the repair. The decision is
-not stored, so it is made again after a restart.
+The reported problem names the gaps as an incident. A replica that has given up accepts the risks above and continues with
+its incomplete state, but it still retries the repair. The decision is not stored, so it is made again after a restart.
 """
 
 from __future__ import annotations

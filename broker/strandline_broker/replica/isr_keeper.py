@@ -1,8 +1,7 @@
 """Writes a leader's ISR changes to the cluster store.
 
-In Kafka, a leader sends ISR changes to the controller. Here, it writes them to the *cluster store* itself, which on
-Kubernetes is the API server. The states of up to 100 partitions of a topic are stored in one object, a PartitionSet, also
-called a *slice*. The broker reads the store through its *view*, a cache that may lag behind the broker's own writes.
+In Kafka, a leader sends ISR changes to the controller. Here, it writes them to the partition's slice in the cluster store
+itself. The broker's view of the store may lag behind the broker's own writes.
 
 One `IsrKeeper` task runs on each broker. It adds followers that have caught up, removes followers that lag or whose broker
 is draining, and gives up a leadership when the log has failed. It also clears the flag `recovering` and requests new

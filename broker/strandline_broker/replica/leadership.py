@@ -3,9 +3,8 @@
 `Partition` owns a `Leadership` while it leads, and `IsrKeeper` writes the ISR changes to the cluster store. This module
 does no I/O. Times are arguments, in seconds of one monotonic clock. The rules follow design section 3.4.
 
-The ISR is kept in the *cluster store*, which on Kubernetes is the API server. An ISR member is a pair of a broker id and a
-*log generation*. A broker's generation changes whenever its volume may have lost records, so a broker that returns with an
-empty volume is no longer the member that it was.
+The ISR is kept in the cluster store. An ISR member is a pair of a broker id and a log generation. A broker that returns
+with an empty volume has a new generation, so it is no longer the member that it was.
 
 **Follower progress.** The leader tracks a follower from its first fetch in this epoch at which their logs agree. Progress
 reported to another leader, in an earlier epoch or under another log generation is never used.

@@ -1,10 +1,9 @@
 """Opens, closes and deletes this broker's replicas, and makes each of them a leader or a follower.
 
-The *cluster store*, which on Kubernetes is the API server, says which brokers host each partition and which one leads it.
-The *view* is this broker's cached copy of that state. `ReplicaManager.reconcile` compares the view with the open
-partitions, and gives each of them its *role*: leader, follower (`Fetchers`) or idle. It acts on the current state and not
-on events, so it does not matter if it misses intermediate states. The manager never elects a leader itself. Request
-handlers also use the manager to look up a `Partition`.
+The cluster store says which brokers host each partition and which one leads it. `ReplicaManager.reconcile` compares the
+view with the open partitions, and gives each of them its *role*: leader, follower (`Fetchers`) or idle. It acts on the
+current state and not on events, so it does not matter if it misses intermediate states. The manager never elects a leader
+itself. Request handlers also use the manager to look up a `Partition`.
 
 One *pass* of `reconcile` has these steps:
 
@@ -17,13 +16,11 @@ One *pass* of `reconcile` has these steps:
 Three rules protect the data (design sections 3.3 and 3.4):
 
 - A cluster state is written to disk before it is applied, so that a restarted broker never acts on an older one.
-- The broker leads only in an epoch that was assigned to its incarnation and its log generation. An *incarnation* is one
-  run of the broker's process. The *log generation* changes whenever the volume may have lost records.
-- A log is deleted only when `ClusterState` lists its topic as *purged*, which means permanently deleted, or when other
-  brokers have taken over the partition (`replica.former_copies`). If a partition is merely absent from the view, its log
-  stays on disk.
+- The broker leads only in an epoch that was assigned to its incarnation and its log generation.
+- A log is deleted only when `ClusterState` lists its topic as purged, or when other brokers have taken over the partition
+  (`replica.former_copies`). If a partition is merely absent from the view, its log stays on disk.
 
-A deleted topic can be undeleted until it is purged. In the meantime its partitions are *hidden* (design section 6.3). They
+A deleted topic can be undeleted until it is purged. In the meantime its partitions are hidden (design section 6.3). They
 have the same roles as visible ones, but they are missing from `by_key`, `find`, `partition` and iteration, so no client
 request reaches them.
 """

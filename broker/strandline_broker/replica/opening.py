@@ -9,7 +9,7 @@ works in *groups*:
 
 A log that cannot be opened does not affect the others. `UnopenedLogs` schedules its retries.
 
-A partition is *hidden* if its topic is deleted but can still be undeleted. It is replicated, but clients cannot see it.
+A hidden partition is replicated too.
 """
 
 from __future__ import annotations

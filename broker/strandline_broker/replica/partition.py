@@ -28,9 +28,8 @@ With `Fsync`, the high watermark follows the *synced* end, so consumers see only
 unsynced records so that their sync overlaps with the leader's. This is safe because a crashed leader returns in a new
 epoch, in which the replicas compare their logs.
 
-A *tiered* partition keeps its older records in an object store, the *bucket*, where a *manifest* lists them. Timestamp
-lookups therefore search the bucket too. Until a new leader has loaded the manifest, requests that need it fail with the
-retriable LEADER_NOT_AVAILABLE (design section 7.3).
+A *tiered* partition keeps its older records in the bucket. Timestamp lookups therefore search the bucket too. Until a new
+leader has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
 All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
 makes them durable. Truncations and new log start offsets complete in threads (design section 6.5).
@@ -1088,7 +1087,7 @@ class Partition:
     async def count_jump(self, skip_start: int, max_batches: int) -> record_count.RecordCount:
         """Count the existing records that a consumer passed over when it reset its position after OFFSET_OUT_OF_RANGE.
 
-        `skip_start` is the offset at which its fetch failed. The *jump* is the range from the log start to the offset at
+        `skip_start` is the offset at which its fetch failed. The jump is the range from the log start to the offset at
         which the consumer resumed (`replica.skips`). The result is the count and that offset, or (-1, -1) if there was no
         jump.
         """

@@ -1,8 +1,8 @@
 """Finds the damage that a consumer has met, without waiting for the next scrub (design section 6.7).
 
-The *scrub* is the periodic verification of all logs. Between two scrubs, the broker can send a damaged batch without
-noticing, because `sendfile` passes the bytes from the file straight to the socket. Only the client sees the wrong
-checksum, and the Kafka protocol has no way to report it. The client is stuck, and keeps fetching the same offset.
+Between two scrubs, the broker can send a damaged batch without noticing, because `sendfile` passes the bytes from the file
+straight to the socket. Only the client sees the wrong checksum, and the Kafka protocol has no way to report it. The client
+is stuck, and keeps fetching the same offset.
 
 The broker takes such repeats as a hint. It counts them for each offset, and verifies the batches at the offset with the
 most repeats. Healthy consumer groups also fetch the same offsets as each other, so most hints are false. The broker

@@ -6,7 +6,6 @@ would truncate acknowledged records to match it.
 
 The table uses these terms:
 
-- An *incarnation* is one run of the broker process. A restart begins a new one.
 - A log is *overruled* if the cluster store was restored from a backup, and the recovery chose another history than the
   one that this log followed (`rollback.histories`).
 - A log is *proven* once it has caught up with a leader, or once all other ISR members have reported that their

@@ -2,7 +2,7 @@
 
 If retention deletes records before a consumer has read them, the consumer's fetch fails, and it resumes at a later
 offset. Its commits do not show this, because they look the same as if it had read everything. Only the leader sees the
-failed fetch, so the leader records two ranges. The *skip* reaches from the failed fetch to the log start. The *jump*
+failed fetch, so the leader records two ranges. The *skip* reaches from the failed fetch to the log start. The jump
 reaches from there to the consumer's next fetch, which is its *resumption*:
 
     fetch offset                 log start                      the consumer's next fetch

@@ -1,6 +1,6 @@
 """Tracks which records of a partition are in the bucket, and which of them a replica may delete from its volume.
 
-With tiered storage, the leader uploads records to the bucket and lists the uploaded objects in a *manifest*. Replicas
+With tiered storage, the leader uploads records to the bucket and lists the uploaded objects in a manifest. Replicas
 may then *offload* these records, which means deleting their local copies. Three offsets divide the log:
 
     log start              local log start         tiered through              log end

@@ -4,8 +4,8 @@ A broker needs the cluster id before it can initialize its volume. Normally the 
 only polls the ClusterState object until the id appears.
 
 If the cluster store (the objects in Kubernetes) was lost, the id must come from the other brokers' volumes instead.
-Each of those brokers has a saved copy of the objects, its *view*, and describes that view in its Lease. The controller
-waits for all these descriptions before it has the newest view written back to the store.
+Each of those brokers has a saved view, and describes that view in its Lease. The controller waits for all these
+descriptions before it has the newest view written back to the store.
 
 A broker with an empty volume would thus wait for the id while the controller waits for that broker. To avoid this
 deadlock, the broker holds a provisional Lease, which announces that it has no view.

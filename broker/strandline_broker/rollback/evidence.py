@@ -18,7 +18,7 @@ from strandline_cluster.model import BrokerLease, ClusterState, PartitionSet
 def against_state(known: ClusterState | None, stored: ClusterState | None) -> str:
     """Return the evidence in the ClusterState, or an empty string. None means that the object does not exist.
 
-    The *era* rises with each recovery from a rollback. The *bucket stamp*, with which brokers compare the age of the
+    The era rises with each recovery from a rollback. The *bucket stamp*, with which brokers compare the age of the
     store and the bucket, also only rises.
     """
     if known is None:

@@ -1,11 +1,11 @@
 """Stops a broker from following a cluster store that was restored from a backup (design section 11.4).
 
-A broker's *view* is its copy of the objects in the store, which it also saves on its volume. If the store is rolled
-back, a broker that followed it would return to old leaders and epochs. The guard therefore looks for *evidence* of a
-rollback, which is a stored object that is older than the view's copy. It then *freezes* the view. A frozen broker keeps
-serving from the state that it knows, while `rollback.participant` takes part in repairing the store.
+A broker saves its view of the store on its volume. If the store is rolled back, a broker that followed it would return to
+old leaders and epochs. The guard therefore looks for *evidence* of a rollback, which is a stored object that is older than
+the view's copy. It then *freezes* the view. A frozen broker keeps serving from the state that it knows, while
+`rollback.participant` takes part in repairing the store.
 
-Each completed recovery starts a new *era*, whose number tells the current rollback from those that are already
+Each completed recovery starts a new era, whose number tells the current rollback from those that are already
 repaired.
 
 The guard has two callers:

@@ -1,9 +1,8 @@
 """Restores lost PartitionSets from the copies that brokers have in their views (design section 11.9).
 
-A PartitionSet, or *slice*, stores the leaders and replicas of some of a topic's partitions. A slice is *lost* if it has
-disappeared from the cluster store although its topic was not purged. An administrator can then approve a recovery,
-whose name is the *incident*. All brokers freeze their views, and each calls `write_lost_slices`. No other object
-changes.
+A slice is *lost* if it has disappeared from the cluster store although its topic was not purged. An administrator can then
+approve a recovery by naming its incident. All brokers freeze their views, and each calls `write_lost_slices`. No other
+object changes.
 
 After a rollback of the whole store, the broker with the newest view writes everything. That would be wrong here,
 because the newest view can have an outdated copy of a lost slice. For example, a broker that was down during an

@@ -1,15 +1,14 @@
 """A broker's part in undoing a rollback of the cluster store (design section 11.5).
 
-A broker's *view* is its copy of the store's objects. `rollback.guard` freezes the view when the store turns out to be
-an older copy. The controller then runs a recovery, whose name is the *incident*, and publishes its phase in the
-ClusterState. Each frozen broker takes these steps:
+`rollback.guard` freezes a broker's view when the store turns out to be an older copy. The controller then runs a recovery,
+and publishes its incident and phase in the ClusterState. Each frozen broker takes these steps:
 
 1. It compares its whole view with the store, to find evidence of the rollback.
 2. It *announces* in its Lease how new its view is. The controller chooses the brokers with the newest views as
    *donors*.
 3. If it is a donor, it writes its objects back to the store (`rollback.write_back`). If only some PartitionSets were
    lost, every broker writes its copies of those instead (`rollback.lost_write_back`).
-4. It waits for the last write, which starts a new *era*.
+4. It waits for the last write, which starts a new era.
 5. If it may have acted on the restored store, it gives up the records that contradict the recovered state
    (`rollback.histories`).
 6. It *thaws* its view, which applies all of the store's objects in one step and follows the store again.

@@ -1,8 +1,8 @@
 """Assembles a broker from its components and defines the order of startup and shutdown.
 
-A broker keeps its logs on a *volume*, and may upload them to a *bucket* in an object store. The cluster state, such as
-topics and their leaders, is kept in the *store*, and the *view* is the broker's copy of it. The broker announces itself
-with a Lease in the store, whose state is `starting`, `running` or `draining`. A replica's *role* is leader or follower.
+A broker keeps its logs on a *volume*, and may upload them to a bucket. It learns its topics and their leaders from its view
+of the cluster store. The broker announces itself with a Lease in the store, whose state is `starting`, `running` or
+`draining`. A replica's *role* is leader or follower.
 
 Startup, in which each step depends on the earlier ones:
 

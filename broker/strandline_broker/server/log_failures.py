@@ -1,8 +1,8 @@
 """Returns failed or unopened logs to service, or stops the process if a log has lost records.
 
 A log *fails* when a write or a sync fails, and is *unopened* if the broker could not open it. `LogFailures` retries both
-every few seconds. The *log generation* identifies the history of this broker's logs. An ISR lists each member with its
-generation, so a broker that takes a new generation gives up its claim to have the records that it once reported.
+every few seconds. An ISR lists each member with its log generation, so a broker that takes a new generation gives up its
+claim to have the records that it once reported.
 
 Reopening a log truncates it to its synced end. With `flush: Fsync`, nothing beyond that was reported to other brokers. With
 `flush: Replicated`, this broker may be in the ISR, and be elected, because it reported the truncated records. It must not

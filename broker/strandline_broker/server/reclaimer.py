@@ -1,7 +1,7 @@
 """Keeps the pauses of Python's garbage collector short, and frees the memory that purged topics leave behind.
 
-A topic is *purged* when its data is permanently removed after its deletion. A *reclamation* clears the broker's caches
-and runs a full garbage collection that includes frozen objects (see below). It happens after many purges.
+A *reclamation* clears the broker's caches and runs a full garbage collection that includes frozen objects (see below). It
+happens after many purges.
 
 Only the module `run` uses this, because it affects the whole process.
 

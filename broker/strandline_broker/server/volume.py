@@ -6,8 +6,8 @@ cluster must not assume that such a broker still has the records that it once ac
 - The *identity* says which cluster and broker own the volume. A broker rejects a volume with another owner. The identity
   also names the bucket, because the older parts of the logs are there. A broker does not start without that bucket, nor
   with another one unless the bucket was moved there.
-- An *incarnation* is one run of the broker process. It has a random id.
-- The *log generation* is a random number that stays the same as long as the volume has lost no acknowledged record. It
+- Each incarnation has a random id.
+- The log generation is a random number that stays the same as long as the volume has lost no acknowledged record. It
   changes on a new, wiped or restored volume. With `flush: Replicated`, which acknowledges records before they are synced,
   it also changes after an unclean stop, unless the kernel has provably not rebooted (design section 3.2).
 

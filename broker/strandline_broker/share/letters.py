@@ -1,6 +1,6 @@
 """Builds the dead letters of a share partition and encodes them as record batches. It does no I/O.
 
-A share group gives up on a record that a consumer has rejected or that was delivered too often. A *letter* is a new
+A share group gives up on a record that a consumer has rejected or that was delivered too often. A letter is a new
 record, for the group's dead-letter topic, that reports such a failed record. `share_delivery.dead_letters` runs a
 `LetterBuilder` in a thread and writes the result. A letter consists of:
 

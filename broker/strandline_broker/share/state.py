@@ -1,7 +1,7 @@
 """The progress of a share group as it is stored, and the interface through which brokers read and change it.
 
 A share group hands out single records, so one committed offset cannot describe its progress. It needs a state for each
-*share partition*, which is one group's view of one partition. For example:
+share partition. For example:
 
     start offset 100           the group is done with all records below 100
     100-104 AVAILABLE, 1       delivered once and released, so they will be delivered again

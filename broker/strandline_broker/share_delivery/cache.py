@@ -1,8 +1,8 @@
 """Keeps the share partitions that this broker has loaded, and limits how much memory they use together.
 
-A *share partition* is one share group's view of one partition. Its leader loads its state from the share coordinator when
-a member first fetches from it. The resulting `SharePartitionLeader` stays here while a session, a lock, a write or a dead
-letter needs it, and then closes and removes itself.
+A partition's leader loads the state of a share partition from the share coordinator when a member first fetches from it.
+The resulting `SharePartitionLeader` stays here while a session, a lock, a write or a dead letter needs it, and then closes
+and removes itself.
 
 The cache also counts, for each share partition, the records that the group will never process:
 

@@ -1,8 +1,8 @@
 """Keeps the bucket up to date with one partition, for as long as this broker leads it in one leader epoch.
 
-With tiered storage, the leader uploads each sealed segment, which is a segment that no longer grows. It also writes a
-*manifest*, the list of the partition's objects in the bucket. Local segments may be deleted afterwards, and their records
-are then *offloaded*: they exist only in the bucket.
+With tiered storage, the leader uploads each sealed segment, which is a segment that no longer grows. It also writes the
+partition's manifest. Local segments may be deleted afterwards, and their records are then *offloaded*: they exist only in
+the bucket.
 
 The rules that make this safe across leader changes are a pure state machine, the *protocol*
 (`strandline_tiered.protocol.machine`, design 7.3). `Archiver` is the loop around it that does the I/O:

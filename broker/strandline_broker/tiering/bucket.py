@@ -1,11 +1,7 @@
 """Runs tiered storage within a broker: opens the bucket, and keeps the led partitions uploading to it.
 
-Tiered storage copies the sealed segments of a log to an object store, the *bucket*, so that brokers can delete their
-local copies and a lost cluster can be restored. Three terms recur:
-
-- A *manifest* is the object that lists the uploaded segments of one partition.
-- An *archiver* does the uploads of one partition during one leadership, and writes its manifests.
-- A *scrub* compares a manifest with the objects that really are in the bucket.
+Tiered storage copies the sealed segments of a log to the bucket, so that brokers can delete their local copies and a lost
+cluster can be restored.
 
 A broker with a bucket has one `Tiering`. The broker calls `roles_changed` when it gains or loses leaderships, which
 starts and stops archivers. The task `run` *polls* every archiver twice a second. A poll seals the active segment if its

@@ -3,8 +3,7 @@
 Each broker has one `BucketReader`, which owns the caches. It creates a `BucketLog` for each tiered partition that the
 broker leads. The replica code uses the two through the interfaces `TierBootstrap` and `RemoteLog`.
 
-A partition's *manifest* lists its uploaded records as a sequence of *parts*. A part is either an *entry*, which is a
-range of offsets in one segment object, or a *page*, which is a separate object that holds many older entries. A segment
+Each *part* of a partition's manifest is a page or an *entry*, which is a range of offsets in one segment object. A segment
 object has the segment's batches, followed by a *tail* with its indexes and producer state. A *position* is a byte offset
 within a segment object.
 

@@ -1,6 +1,6 @@
 """Keeps the cluster record in the bucket current, so that a restore can rebuild more than topics (design 7.7).
 
-The *cluster record* holds the cluster's name, its *lineage* (the clusters from which it was restored), the last flush,
+The cluster record holds the cluster's name, its *lineage* (the clusters from which it was restored), the last flush,
 and the *access state*: the ACLs, quotas, users and settings that Kafka clients have created. These otherwise exist only
 in Kubernetes objects, which a disaster may take with it.
 

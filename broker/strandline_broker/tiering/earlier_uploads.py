@@ -2,8 +2,7 @@
 
 A topic may have uploaded records before it was set to `remote.storage.enable=false`. A replica normally knows that from
 its own files. An empty replica does not, and after an unclean election it would assign the uploaded offsets to new
-records. The untiered leader of a `recovering` partition therefore searches the bucket for a *manifest*, the object that
-lists a partition's uploads, before it serves:
+records. The untiered leader of a `recovering` partition therefore searches the bucket for a manifest before it serves:
 
 | result | the leader |
 |---|---|

@@ -3,10 +3,9 @@
 A *duty* is a partition that its leader must bring into the bucket during a flush. Each broker needs its own duties, and
 the broker that ends the phases of the flush needs all of them, to check that the reports cover all partitions.
 
-The duties follow from the *view*, the broker's cache of the cluster's objects, in which each *slice* (a PartitionSet)
-describes a range of one topic's partitions. A flush needs the duties several times per second, and the view changes just
-as often, because it includes the Leases. `DutyTable` therefore remembers the duties of each slice, and computes them
-again only if that slice has changed.
+The duties follow from the slices in the broker's view. A flush needs the duties several times per second, and the view
+changes just as often, because it includes the Leases. `DutyTable` therefore remembers the duties of each slice, and
+computes them again only if that slice has changed.
 """
 
 from __future__ import annotations

@@ -5,10 +5,10 @@ A clone or a restored backup has the id and the bucket of its original. Every wr
 
 - The *stamp* is a counter that a cluster keeps both in its ClusterState and in the bucket. The bucket is *newer* if its
   stamp is the higher one, which means that the other copy has written to it.
-- A broker that finds the bucket newer records an *incident* in ClusterState. An administrator can end the incident by
+- A broker that finds the bucket newer records an incident in ClusterState. An administrator can end the incident by
   accepting a *takeover*, with which this cluster claims the bucket.
-- The *view* is a broker's cache of the cluster's Kubernetes objects. It is *frozen* while those objects seem to have been
-  rolled back. After their recovery, a *hold* prevents deletions until an administrator accepts the result.
+- A broker's view is *frozen* while the cluster's objects seem to have been rolled back. After their recovery, a hold
+  prevents deletions until an administrator accepts the result.
 
 | situation                                                    | gate | records are deleted | producers |
 |--------------------------------------------------------------|------|---------------------|-----------|

@@ -11,7 +11,7 @@ Each broker with a bucket has one `BucketKeeper`, which owns these components:
 | `inventory` | lists the newest of this broker's objects, so that a restore can notice a missing one |
 | `sweeper`   | deletes the objects of purged topics |
 
-The keeper also *scrubs* the metadata: it periodically reads the newest objects back, and has missing or damaged ones
+The keeper also scrubs the metadata: it periodically reads the newest objects back, and has missing or damaged ones
 written again. If the inventory itself vanishes, the bucket has probably lost more, so the keeper then checks the objects
 of all led partitions at once. No client request waits for any of this.
 """
@@ -180,7 +180,7 @@ class BucketKeeper:
     async def _held_objects(self) -> Inventory:
         """Return the keys of the newest objects that this broker has stored or loaded in its current roles.
 
-        They go into the broker's inventory, where the manifests of deleted topics are also marked as *tombstones*.
+        They go into the broker's inventory, where the manifests of deleted topics are also marked as tombstones.
         """
         cluster_id = self._tiering.cluster_id
         keys = set(self.snapshots.stored_keys())

@@ -1,6 +1,6 @@
 """Finds out how old the uploaded records of a partition are, so that `retention.ms` deletes none of them too early.
 
-A partition's manifest lists *parts*. A part is an *entry*, which names one segment object, or a *page* of older entries.
+A partition's manifest lists *parts*. A part is an *entry*, which names one segment object, or a page of older entries.
 The manifest has the highest timestamp in each part's batch headers. Some producers leave that header field unset, so it
 can prove that a part is new, but not that it is old (`log.record_times`). The time of a part therefore comes from the
 first of these sources that is available:

@@ -39,8 +39,8 @@ _LEASE_POLL_INTERVAL_S: Final = 1.0
 def contest_of(incident: str) -> str:
     """Return the token that names the contest of an incident.
 
-    An *incident* is a cluster's record that it has lost the bucket. All its brokers derive the same token from the
-    incident's id, so together they write only one contest.
+    A cluster that has lost the bucket records an incident. All its brokers derive the same token from the incident's id, so
+    together they write only one contest.
     """
     return f"{zlib.crc32(incident.encode()):08x}"
 

@@ -9,10 +9,10 @@ precedes a broker's first write, and any write once the stamp is older than `STA
 
     list the stamps -> read ClusterState -> raise the stamp -> save the view -> write the stamp -> list again
 
-The *view* is the broker's cache of the store, which the broker also saves on its volume. While the store is unavailable,
-the view's stamp stands in for the store's, so that uploads continue.
+A broker also saves its view on its volume. While the store is unavailable, the view's stamp stands in for the store's, so
+that uploads continue.
 
-A check that finds the bucket newer records an *incident* in ClusterState. That shuts the *gate* of every broker, which
+A check that finds the bucket newer records an incident in ClusterState. That shuts the *gate* of every broker, which
 means that none of them writes to the bucket (`gate`). An administrator can accept the incident with an annotation. The
 brokers then do a *takeover*, in which they raise all leader epochs and the stamp above those in the bucket:
 

@@ -4,9 +4,9 @@ An administrator may restore a cluster from the bucket in the belief that the or
 has the original's namespace and name, it is the original's *successor*. If the original is in fact still running, both
 clusters accept writes, and neither sees the other's records.
 
-Each cluster keeps a *cluster record* in the bucket, an object that one of its brokers rewrites periodically. The record
-of a restored cluster lists the clusters that it supersedes. The broker that writes this cluster's record also reads the
-records of the other clusters, and reports a problem for as long as a successor runs. It does not stop any writes.
+One broker of each cluster periodically rewrites the cluster record in the bucket. The record of a restored cluster lists
+the clusters that it supersedes. The broker that writes this cluster's record also reads the records of the other clusters,
+and reports a problem for as long as a successor runs. It does not stop any writes.
 
 See design section 7.7.
 """

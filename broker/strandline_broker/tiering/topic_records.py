@@ -4,9 +4,8 @@ A *topic manifest* is a small object with a topic's configuration, partition cou
 has one, including untiered and internal topics, whose partition count a restore also needs. Each broker runs a
 `TopicRecorder`, which writes the manifests of the topics whose partition 0 the broker leads.
 
-The definition comes from the topic's PartitionSets in the broker's view of the cluster. Each PartitionSet is a *slice*
-of the topic's partitions. The first slice, the *head*, has the configuration and partition 0. A manifest is *due* if the
-view differs from what this broker last stored. That happens:
+The definition comes from the topic's PartitionSets in the broker's view of the cluster. The first slice, the *head*, has
+the configuration and partition 0. A manifest is *due* if the view differs from what this broker last stored. That happens:
 
 - when the configuration, partition count or replication factor changes;
 - when the topic is deleted or undeleted;

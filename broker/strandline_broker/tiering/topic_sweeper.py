@@ -1,9 +1,8 @@
 """Deletes the objects of purged topics from the bucket.
 
-A deleted topic can be undeleted until it is *purged*. `ClusterState` then lists its id permanently. A *sweep* lists the
-objects of a purged topic and deletes them, leaving only a final tombstone that marks the topic as gone. Every broker has
-a `TopicSweeper`, but only the running broker with the lowest id acts. That choice only saves requests, because
-concurrent sweeps are safe.
+`ClusterState` permanently lists the id of each purged topic. A *sweep* lists the objects of a purged topic and deletes
+them, leaving only a final tombstone that marks the topic as gone. Every broker has a `TopicSweeper`, but only the running
+broker with the lowest id acts. That choice only saves requests, because concurrent sweeps are safe.
 
 One sweep is not enough, because a delayed upload of a former leader may reach the bucket afterwards. A topic is
 therefore swept right after its purge, and again after 1, 2, 4, ... minutes, until the delay reaches the scrub interval

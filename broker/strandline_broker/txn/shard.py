@@ -1,7 +1,7 @@
 """The transaction coordinator's logic for one partition of `__transaction_state`.
 
 Every transactional id hashes to one partition of that internal topic, and the partition's leader coordinates the id. A
-*shard* holds the state of all ids of one partition. `transaction` defines the states and transitions of a single id.
+shard holds the state of all ids of one partition. `transaction` defines the states and transitions of a single id.
 This module stores those transitions, responds to clients, and runs the timeouts.
 
 The shard uses no clock and no I/O. The coordinator layer, the *runtime*, passes each input in with `now_ms`, and gets

@@ -2,8 +2,8 @@
 
 A transactional producer names itself with a *transactional id*, which outlives its restarts. For each id, the
 coordinator (`shard`) keeps a `Transaction`, which says which producer owns the id and how far its current transaction
-has come. To end a transaction, the coordinator first stores the outcome. It then writes a *marker*, a commit or abort
-record, to every partition of the transaction.
+has come. To end a transaction, the coordinator first stores the outcome. It then writes a marker to every partition of the
+transaction.
 
     (new) ──InitProducerId──▶ Empty ──partitions added──▶ Ongoing ──EndTxn──▶ PrepareCommit ──all markers──▶ CompleteCommit
                                 ▲                            │ EndTxn, timeout, or a new producer with the same id

@@ -1,6 +1,6 @@
 """The codec for AppendMirrored, Strandline's own request for copying batches into a topic with their offsets unchanged.
 
-A *mirror* keeps a copy of a topic of another cluster, the *source*. Its *copier* fetches batches from the source, and
+A *mirror* keeps a copy of a topic of another cluster, the *source*. Its copier fetches batches from the source, and
 sends them to the leaders of the *target* topic in this cluster. Produce cannot do that job, because it assigns new
 offsets.
 

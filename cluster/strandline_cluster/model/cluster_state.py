@@ -114,8 +114,8 @@ class ClusterState:
     broker_configs: dict[str, dict[str, str]] = field(default_factory=dict)
     # Dynamic configs, by group id.
     group_configs: dict[str, dict[str, str]] = field(default_factory=dict)
-    # The deleted topics whose data may be removed permanently (*purged*). Brokers remove a topic's data only if its id is
-    # listed here. A missing PartitionSet is not enough, because it may have been deleted by accident.
+    # The purged topics. Brokers remove a topic's data only if its id is listed here. A missing PartitionSet is not enough,
+    # because it may have been deleted by accident.
     purged_topic_ids: tuple[UUID, ...] = ()
     # The UID of the original Cluster object, or empty until the operator sets it. It survives deletion and recreation of
     # that object, because clients, volumes and the bucket identify the cluster by it.

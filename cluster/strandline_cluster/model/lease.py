@@ -3,9 +3,8 @@
 Each broker has one Lease and renews it regularly. The controller considers the broker dead when the renewals stop. The
 Lease also tells the controller and the other brokers how to reach the broker, what it supports, and how it is doing.
 
-`spec.holderIdentity` is the broker's *incarnation*, an id that is new at every start of its process. An empty holder
-usually means that the broker stopped and released the Lease. A Lease's spec has no room for anything else, so the other
-details are annotations. `BrokerLease` combines both.
+`spec.holderIdentity` is the broker's incarnation. An empty holder usually means that the broker stopped and released the
+Lease. A Lease's spec has no room for anything else, so the other details are annotations. `BrokerLease` combines both.
 
 The Lease outlives the process, and that matters after a downgrade. An older broker that takes the Lease over overwrites
 only the annotations that it knows, and leaves those of its newer predecessor in place. They would claim abilities that the

@@ -1,8 +1,8 @@
 """The annotations that report lost PartitionSets, and the topics that an administrator has given up.
 
-A PartitionSet, or *slice*, holds the state of some or all partitions of a topic. A slice is *lost* if it disappears from
-the store while clients use it, for example because a user deleted it with `kubectl`. The records are still on the volumes,
-and each broker keeps the slice's last version. A loss is handled in these steps (design section 11.9):
+A slice is *lost* if it disappears from the store while clients use it, for example because a user deleted it with
+`kubectl`. The records are still on the volumes, and each broker keeps the slice's last version. A loss is handled in these
+steps (design section 11.9):
 
 1. Each broker announces the lost slices of which it has a copy, as a `LossReport` in its Lease.
 2. The controller reports the partitions as lost, and creates no empty topic in their place.
@@ -26,7 +26,7 @@ ANNOTATION_LOST_SLICES: Final = f"{GROUP}/lost-slices"
 ANNOTATION_ABANDONED_TOPICS: Final = f"{GROUP}/abandoned-topics"
 """On the ClusterState: the ids of the abandoned topics (`format_abandoned`)."""
 ANNOTATION_WRITTEN_BACK: Final = f"{GROUP}/written-back"
-"""On a PartitionSet: the name of the recovery (its *incident*) in which a broker wrote the slice back."""
+"""On a PartitionSet: the name of the recovery (its incident) in which a broker wrote the slice back."""
 
 MAX_ABANDONED_TOPICS: Final = 2_000
 """The ClusterState lists only this many of the most recently abandoned topics."""

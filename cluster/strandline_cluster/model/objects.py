@@ -1,8 +1,7 @@
 """The kinds of objects in which a cluster keeps its state, and the fields that all of these objects share.
 
-All state of a cluster lives in the *cluster store*. On Kubernetes that is the API server, and under `strandline dev` it is
-a SQLite file. Both hold Kubernetes-shaped JSON objects, so the operator, the brokers and the command line use the same code
-for both.
+All state of a cluster lives in the cluster store. The API server and SQLite both hold Kubernetes-shaped JSON objects, so
+the operator, the brokers and the command line use the same code for both.
 
 Users *declare* some kinds in manifests, such as Cluster and Topic. Other kinds are working records of the operator and the
 brokers, such as PartitionSet and Lease. `KINDS` lists both.
@@ -152,7 +151,7 @@ class Resource:
 class Namespace(NamedTuple):
     """The name and labels of a Namespace, which a Cluster needs if it selects its tenants by label.
 
-    The operator and the brokers keep parsed objects in *views*, each of which holds the objects of one Cluster. A Namespace
+    The operator and the brokers keep parsed objects in views, each of which holds the objects of one Cluster. A Namespace
     belongs to no Cluster, so its `cluster` is empty, and only a view with an empty cluster name holds it.
     """
 

@@ -3,7 +3,7 @@
 A Topic says what a user wants. PartitionSets record what exists, and brokers follow them to learn which partitions they
 lead and replicate. The operator writes them, except that each partition's leader also updates that partition's ISR.
 
-The API server's cost for a write grows with the size of the object, so a topic is stored in *slices* of at most
+The API server's cost for a write grows with the size of the object, so a topic is stored in slices of at most
 `SLICE_SIZE` partitions. Each slice is one PartitionSet. A topic with 250 partitions has three:
 
     slice 0: partitions 0 to 99       slice 1: partitions 100 to 199       slice 2: partitions 200 to 249
@@ -57,8 +57,7 @@ DEFAULT_GRACE_PERIOD_MS: Final = 86_400_000
 class ReplicaRef(NamedTuple):
     """An entry in the list of in-sync replicas or of eligible leader replicas.
 
-    A broker's *log generation* changes whenever its volume may have lost acknowledged records, for example because the
-    volume was wiped. The entry is valid only while the broker still has `generation`. A broker that returns with an empty
+    The entry is valid only while the broker's log generation is still `generation`. A broker that returns with an empty
     volume can therefore not be elected on the strength of its old entry (design section 3.2).
     """
 

@@ -2,7 +2,7 @@
 
 After etcd is restored from a backup, the store can be older than what the brokers have already acted on. It may, for
 example, list a broker as in sync that has since fallen behind, and electing that broker would lose records. Each broker
-keeps its own copy of the cluster's state, called its *view*, so the brokers can repair the store:
+keeps its own view, so the brokers can repair the store:
 
 1. A broker that finds the store older than its view *freezes* the view, which means that it stops applying the store's
    changes. It announces that with a `FrozenView` in its Lease, and the other brokers then freeze too.
@@ -13,9 +13,8 @@ keeps its own copy of the cluster's state, called its *view*, so the brokers can
    those could undo the repair. The recovery is therefore *held* until those objects agree with the repaired state, or until
    an administrator accepts the differences.
 
-An *incident* is the name of one recovery. An administrator's approval must name it, so that an old approval in Git does not
-apply to a later recovery. An *era* is the time between two recoveries, and has a number. A restored store issues the same
-resource versions again, so versions are comparable only within one era.
+An administrator's approval must name the incident, so that an old approval in Git does not apply to a later recovery. A
+restored store issues the same resource versions again, so versions are comparable only within one era.
 
 The same records serve a smaller repair. If PartitionSets have disappeared from an otherwise current store, they are *lost*,
 and the brokers can write just those back (`LostPhase`).

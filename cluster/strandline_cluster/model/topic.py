@@ -13,7 +13,7 @@ For example, an application creates the topic `orders`, and a user later adds a 
 then takes the topic over. If the user's manifest has the same object name, it is applied to the existing object instead,
 and that object becomes a declared one. `declaration` detects such an apply.
 
-A Topic is *foreign* if it is in another namespace than its Cluster. Such a namespace is called a *tenant*.
+A Topic is *foreign* if it is in another namespace than its Cluster. Such a namespace is called a tenant.
 """
 
 from __future__ import annotations

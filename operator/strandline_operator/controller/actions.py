@@ -134,9 +134,8 @@ Action = Create | Patch | Delete
 def permit_during_hold(action: Patch | Delete) -> Patch | Delete:
     """Return a copy of a destructive action that the writer accepts even during a hold.
 
-    A *hold* follows the recovery from a store that was restored from a backup. The Cluster, Topics and Users may then still
-    be outdated, and following them could delete data. As a safety net, the writer rejects every destructive action that
-    does not have this permission (`rollback.hold_guard`).
+    During a hold, the Cluster, Topics and Users may still be outdated, and following them could delete data. As a safety
+    net, the writer rejects every destructive action that does not have this permission (`rollback.hold_guard`).
 
     Permit an action only if an outdated Cluster, Topic or User cannot be its cause, and give the reason in a comment.
     """

@@ -150,7 +150,7 @@ class DecisionCache:
     # Topics whose shorter retention a user has approved, but which is not stored yet. The approval must be kept until it
     # is.
     approved: set[str] = field(default_factory=set)
-    # The *hold* after a recovery keeps possibly outdated Topics from being applied. For each topic that would change when
+    # The hold after a recovery keeps possibly outdated Topics from being applied. For each topic that would change when
     # the hold ends, this has descriptions of those changes.
     held: dict[str, list[str]] = field(default_factory=dict)
     # Topics with a partition that is not led by its preferred replica.

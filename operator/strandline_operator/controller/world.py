@@ -5,8 +5,8 @@ decide what to do read only that value, and neither a clock nor the store. A tes
 building a `World`.
 
 A `Topic`, with a capital letter, is the resource in which a user declares a topic. The topic itself is stored in one or
-more PartitionSets, called its *slices*. `TopicSets` groups the slices of one topic, and variables of that type are called
-`sets`. A topic goes through three stages:
+more slices. `TopicSets` groups the slices of one topic, and variables of that type are called `sets`. A topic goes through
+three stages:
 
     visible   Clients can use it.
     hidden    It was deleted, but its records are kept for a grace period, so that it can be undeleted.
@@ -447,8 +447,8 @@ class World:
     # Whether brokers' volumes exist. This is checked only while there is no ClusterState, to tell a new cluster from one
     # whose store was lost.
     has_volumes: bool = False
-    # After a recovery from a backup, the Users may be outdated and are not applied (the *hold*). These sentences describe
-    # what applying them would change. None until all Users were compared.
+    # During a hold, the Users may be outdated and are not applied. These sentences describe what applying them would
+    # change. None until all Users were compared.
     user_differences: tuple[str, ...] | None = ()
     # The kinds and fields that the API server's CRDs lack.
     crd_gaps: CrdGaps = field(default_factory=CrdGaps)

@@ -1,7 +1,7 @@
 """Detects that a foreground deletion has stopped a Cluster's brokers before their last flush.
 
-Before a deleted Cluster disappears, its brokers *flush*: they upload the records that the bucket still lacks. Whether
-they are still running by then depends on how the Cluster was deleted:
+Before a deleted Cluster disappears, its brokers flush their records to the bucket. Whether they are still running by then
+depends on how the Cluster was deleted:
 
 - In a *background* deletion, which is kubectl's default, Kubernetes deletes the Cluster's StatefulSet only after the
   Cluster is gone. The Cluster's finalizer therefore keeps the brokers running.

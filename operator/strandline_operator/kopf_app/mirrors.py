@@ -1,7 +1,7 @@
 """Runs a copier pod for each Mirror.
 
 A Mirror asks for topics of another Kafka cluster, the *source*, to be copied into a Strandline Cluster, the *target*.
-The pod that does so is the *copier*. `WorkerController` in `workers` manages the pod and the Mirror's status. This
+The pod that does so is the copier. `WorkerController` in `workers` manages the pod and the Mirror's status. This
 module supplies what is specific to Mirrors: the check of the spec, and the pod's arguments.
 
 The copier reaches its Cluster with the client settings in the Secret that `spec.target` names. Without that field, it

@@ -5,7 +5,7 @@ the pods of one Cluster in memory.
 
 The watcher also tells the controller when a broker's process has ended, so that the controller need not wait for the
 broker's Lease to expire. That report must name the right process, because the restarted broker may already hold the
-Lease. Each run of a broker's process is called an *incarnation*, and has its own id:
+Lease. Each incarnation of a broker has its own id:
 
 1. The broker writes its incarnation id to its container's termination message (`termination_message_file`).
 2. When the container exits, the kubelet copies that message to the pod's status.

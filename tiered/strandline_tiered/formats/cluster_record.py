@@ -6,7 +6,7 @@ the rest:
 - The cluster's name and namespace, by which a new Cluster finds its predecessor.
 - The *lineage*, if the cluster itself began as a restore. It tells which of several clusters of one name is the latest.
 - The *access state* (`Contents`): the ACLs, users and settings that Kafka clients created.
-- The last *flush*, which is a request to upload everything that is committed. It tells how complete the bucket is.
+- The last flush. It tells how complete the bucket is.
 
 A record is never changed. Each version is a new object whose key has an epoch and a sequence number, and readers use
 the highest one. The leader of partition 0 of `__consumer_offsets` writes the records, with its leader epoch plus one as

@@ -1,6 +1,6 @@
 """A digest that tells a restore whether the bucket still has exactly the data of the last flush.
 
-A *flush* uploads everything that a cluster has committed (design 7.6). If nothing was written meanwhile, the bucket is
+A flush uploads everything that a cluster has committed (design 7.6). If nothing was written meanwhile, the bucket is
 a consistent image of the cluster, but only until the next upload. The flush therefore stores a digest of what it has
 uploaded. A restore computes the digest again from the bucket, and a difference shows that the data has changed since.
 

@@ -5,7 +5,7 @@ deletion. The leader therefore writes a new, immutable manifest after each chang
 `manifest_format` defines the bytes.
 
 An *entry* describes the records [start, end) of one segment object. To keep the manifest small, the leader *spills* old
-entries into *pages*, which are separate objects, and keeps only a reference to each page. Entries and page references
+entries into pages, which are separate objects, and keeps only a reference to each page. Entries and page references
 are the manifest's *parts*:
 
     | entry | entry | page of 512 entries | page of 512 entries | entry | entry |

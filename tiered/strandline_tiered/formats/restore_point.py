@@ -1,8 +1,8 @@
 """Encodes, loads and deletes the objects of restore points (design 7.8, docs/formats.md).
 
-Partitions are uploaded independently, so their newest manifests may contain only half of a transaction. A *restore
-point* names an end offset for each partition, called its *cut*, such that the partitions and the group offsets are
-consistent with each other. A point is stored in two steps:
+Partitions are uploaded independently, so their newest manifests may contain only half of a transaction. A restore point
+names an end offset for each partition, called its *cut*, such that the partitions and the group offsets are consistent with
+each other. A point is stored in two steps:
 
 - Each broker stores a *part*, with the cuts of its partitions and the offsets of its groups.
 - The *point* object is stored last. It lists the brokers that stored a part, and the partitions that are not covered.

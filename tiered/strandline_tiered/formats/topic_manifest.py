@@ -3,7 +3,7 @@
 The leader of partition 0 writes a topic manifest at the start of its epoch and whenever the topic changes. Readers use
 the greatest (epoch, sequence). The deletion of a topic is recorded in two stages (design 7.1):
 
-- A *tombstone* is a topic manifest with a deletion time. The data remains for a grace period, during which a newer
+- A *topic tombstone* is a topic manifest with a deletion time. The data remains for a grace period, during which a newer
   manifest without a deletion time undeletes the topic.
 - Afterwards the cluster *purges* the topic, which is irreversible. A broker writes the *final tombstone*, and then
   *sweeps* the topic, which means that it deletes all other objects (`newest_objects.sweep_purged`).

@@ -2,8 +2,8 @@
 
 The protocol (`machine`) does no I/O. It returns *effects*, which describe requests, and expects the outcome of each as
 an *event* (see `messages`). For example, the effect `ReadManifest` leads to `ManifestRead`, `NotFound`, `Damaged` or
-`Failed`. The *archiver*, which runs the protocol for one partition in the broker, passes to `BucketEffects` the effects
-that need only the bucket. It handles uploads and the other effects that need the local log itself.
+`Failed`. The archiver passes to `BucketEffects` the effects that need only the bucket. It handles uploads and the other
+effects that need the local log itself.
 
 This module adds no retries to those of the store, because the protocol decides whether a request is still needed.
 """

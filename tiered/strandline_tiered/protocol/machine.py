@@ -4,12 +4,11 @@ Successive leaders write to the same directory of the bucket. A deposed leader m
 its requests may arrive at any later time. This protocol ensures that no leader deletes data that another still needs,
 without relying on locks or conditional writes.
 
-The module is a state machine without I/O. The *archiver*, which is the part of the broker that runs it for one
-partition and leader epoch, calls `begin` and then `step` for each event. It executes the returned effects, and feeds
-their results back as events. `messages` defines both, and `rules` holds the safety rules.
+The module is a state machine without I/O. The archiver calls `begin` and then `step` for each event. It executes the
+returned effects, and feeds their results back as events. `messages` defines both, and `rules` holds the safety rules.
 
-A *manifest* lists the uploaded segments (see `formats.manifest`). The leader collects changes in a private *draft*, and
-*publishes* them by writing the draft as a new manifest. The protocol has four steps:
+The leader collects changes in a private *draft*, and *publishes* them by writing the draft as a new manifest (see
+`formats.manifest`). The protocol has four steps:
 
     1. A new leader stores its *claim*, an empty object that is named after its epoch. Only then does it list the
        manifests and load the newest one below its epoch.
@@ -25,9 +24,9 @@ may delete the objects that it no longer references. Such an object passes throu
 
     dropped from the draft --> garbage --a manifest without it is confirmed--> condemned --> deleting
 
-A *scrub* lists the whole partition, and condemns the unreferenced objects that this process has missed, such as the
-uploads of a leader that crashed. To *spill* is to move old entries from the draft into a separate object, called a
-*page*, and to *unspill* is to load them back.
+A scrub lists the whole partition, and condemns the unreferenced objects that this process has missed, such as the uploads
+of a leader that crashed. To *spill* is to move old entries from the draft into a page, and to *unspill* is to load them
+back.
 
 After an unclean election, the leader is *recovering*, and its log may be shorter than the manifest or diverge from it.
 The log is then reset to be empty at the offset of the next upload. The leader accepts records only after it has

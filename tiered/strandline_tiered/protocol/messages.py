@@ -1,8 +1,8 @@
 """The messages between the tiering protocol and the code that runs it.
 
 The protocol (`machine`) is a state machine without I/O. It requests work by returning *effects*, and learns what has
-happened by receiving *events*. The *archiver* is the part of the broker that runs the protocol for one partition. It
-executes the effects in order, unless an effect states otherwise, and reports one event for each:
+happened by receiving *events*. The archiver executes the effects in order, unless an effect states otherwise, and reports
+one event for each:
 
     effect                                   event on success
     PutClaim, PutManifest                    Stored
@@ -44,8 +44,7 @@ class SealedSegment:
 class Compaction(NamedTuple):
     """What the log cleaner has removed from the local log (design 6.2).
 
-    The protocol needs this to decide whether a newly uploaded range fits the older ranges in the bucket. A *tombstone*
-    is a record that deletes its key, and a *marker* ends a transaction.
+    The protocol needs this to decide whether a newly uploaded range fits the older ranges in the bucket.
     """
 
     superseded_below: int

@@ -4,7 +4,7 @@
 - `read_overview` also loads the newest manifests, and summarizes offsets, sizes and timestamps.
 - `report_leftovers` finds *leftovers*, which are objects that the newest manifest does not need.
 
-Leaders delete leftovers in a periodic *scrub*, and the report applies their rule, `machine.uncollected`. A tool must
+Leaders delete leftovers in a periodic scrub, and the report applies their rule, `machine.uncollected`. A tool must
 not delete them itself, because it cannot distinguish a leftover from an upload that a leader is about to add to its
 manifest (design 7.3).
 """

@@ -2,10 +2,10 @@
 
 The objects of a bucket refer to each other, and the check follows these references:
 
-- A *manifest* lists the uploaded segments of one partition, with one *entry* for each. Some entries are stored in
-  separate objects called *pages*. The *parts* of a manifest are its direct entries and its references to pages.
-- A *topic manifest* holds the configuration of a topic. It is a *tombstone* if it marks the topic as deleted.
-- A *restore point* names a manifest and an end offset for each partition, which together are a consistent state of the
+- A manifest has one *entry* for each uploaded segment. The *parts* of a manifest are its direct entries and its references
+  to pages.
+- A *topic manifest* holds the configuration of a topic. It is a *topic tombstone* if it marks the topic as deleted.
+- A restore point names a manifest and an end offset for each partition, which together are a consistent state of the
   cluster. Its manifests may be older than the newest ones.
 
 Verification only reads and needs no broker, but brokers may run meanwhile. A leader deletes objects that its newest

@@ -7,10 +7,10 @@ under the same key (design invariant 4).
 
 The plan is made of these objects:
 
-- A *manifest* lists the uploaded segments of a partition, with one *entry* for each. Some entries are stored in separate
-  objects called *pages*. The *parts* of a manifest are its direct entries and its references to pages.
-- A *topic manifest* holds a topic's configuration. A *tombstone* is a topic manifest that marks the topic as deleted. The
-  records of a deleted topic stay in the bucket until the topic is *purged*.
+- A manifest has one *entry* for each uploaded segment. The *parts* of a manifest are its direct entries and its references
+  to pages.
+- A *topic manifest* holds a topic's configuration. A *topic tombstone* is a topic manifest that marks the topic as deleted.
+  The records of a deleted topic stay in the bucket until the topic is purged.
 - A *snapshot* holds the committed offsets of the groups in one partition of an internal topic.
 
 The plan follows these rules:

@@ -1,9 +1,9 @@
 """Rewinds the topics that were found in a bucket to a restore point (design 7.8).
 
-A restore first reads each partition's newest *manifest*, which is the list of its uploaded segments. `at_point` converts
-that result into the state at the point. Both have the same form, so `plan` needs no separate logic for points.
+A restore first reads each partition's newest manifest. `at_point` converts that result into the state at the point. Both
+have the same form, so `plan` needs no separate logic for points.
 
-Partitions upload independently, so their newest manifests may contain only a part of a transaction. A *restore point*
+Partitions upload independently, so their newest manifests may contain only a part of a transaction. A restore point
 avoids that. For each partition that it covers, it has a *cut*: the offset at which the restored log ends, and the name
 of a manifest that reaches this offset.
 

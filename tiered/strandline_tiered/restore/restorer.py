@@ -1,8 +1,7 @@
 """Writes the objects of a restore plan (see `plan`) into the bucket of a new cluster.
 
-A *manifest* lists the segments of a partition, either directly or in separate objects called *pages*. For each
-partition, `BucketRestore` writes the segments, then the pages, and then the manifest, so a manifest never references a
-missing object. It writes only under the new cluster's prefix, and leaves the old cluster's objects unchanged.
+For each partition, `BucketRestore` writes the segments, then the pages, and then the manifest, so a manifest never
+references a missing object. It writes only under the new cluster's prefix, and leaves the old cluster's objects unchanged.
 
 An interrupted restore resumes by running the same plan again. A segment that already exists is verified, and is copied
 again only if it is corrupt. At most `at_once` partitions and `at_once` segments are in progress at a time.

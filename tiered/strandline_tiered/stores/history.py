@@ -1,7 +1,7 @@
 """Reads a versioned bucket as it was at an earlier time, so that a restore can recover deleted data (design 7.9).
 
 A versioned bucket keeps the content of a deleted object as a *version*, and records the deletion as a *delete marker*.
-`History` is the interface to these versions. Two *views* present them as an ordinary `ObjectStore`, so the usual restore
+`History` is the interface to these versions. Two classes present them as an ordinary `ObjectStore`, so the usual restore
 code can read them:
 
 - `AsOfStore` shows the objects that existed at one time. Our objects are immutable, so this looks like the bucket of a

@@ -13,7 +13,7 @@ tells what it wants: 0 joins the group, a negative epoch leaves it, and a positi
 sends most fields only when they change, so None means "as before" and differs from an empty list.
 
 The handler translates the request, checks the permissions and passes it to the group coordinator. The coordinator responds
-later through a *ticket* (`api.groups`).
+later through a ticket (`api.groups`).
 """
 
 from __future__ import annotations

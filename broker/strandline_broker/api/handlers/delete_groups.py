@@ -6,7 +6,7 @@ twice is deleted once.
 Version notes: v2 flexible.
 
 The groups of one request can belong to different shards of the group coordinator, which finish at different times. The
-handler starts all deletions at once, and gives each a *ticket* through which the shard reports its result. A
+handler starts all deletions at once, and gives each a ticket through which the shard reports its result. A
 `ResponseCollector` sends the response when every group has a result (`api.groups`).
 """
 

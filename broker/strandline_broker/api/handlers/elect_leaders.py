@@ -13,8 +13,7 @@ There are two types of election:
 - An *unclean* election gives a partition without a leader one that may lack acknowledged records. Only the operator does
   that, so the broker writes nothing and merely waits.
 
-The store keeps a topic's partitions in PartitionSet objects, each of which holds one range of them, called a *slice*. The
-partitions are grouped by slice, so that each object is written only once.
+The partitions are grouped by slice, so that each PartitionSet is written only once.
 """
 
 from __future__ import annotations

@@ -8,9 +8,8 @@ Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 bum
 KIP-890).
 
 A transactional producer sends this request to commit or abort. The coordinator stores the outcome, and then writes a
-*marker* to each partition of the transaction, which tells consumers whether the records count. The work is done by the
-*shard*, the part of the transaction coordinator that owns this transactional id. The shard delivers its result through a
-*ticket*, which the handler awaits.
+marker to each partition of the transaction. The shard of this transactional id does the work, and the handler awaits its
+ticket.
 """
 
 from __future__ import annotations

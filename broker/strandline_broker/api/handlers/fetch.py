@@ -20,7 +20,7 @@ This module serves the fetches of consumers, and passes those of followers to `f
 - A *session* remembers a client's targets. A *full* fetch names all its targets, and has a session epoch of 0 or -1. An
   *incremental* fetch has a positive epoch, and names only the targets that have changed.
 - A *watch* (`api.fetch_watch`) learns which partitions have changed, so that an incremental fetch skips the idle ones.
-- A *parked* fetch waits for records. Its connection is *muted* meanwhile, which means that no further request is handled.
+- The connection of a parked fetch is *muted*, which means that no further request is handled.
 
 A fetch takes these steps:
 
@@ -603,8 +603,8 @@ class FetchHandler:
     def _hidden_partition(self, connection: Connection, target: FetchTarget) -> Partition:
         """Look up a partition that is not among those served to clients. Raises KafkaError if it cannot be read.
 
-        A *hidden* partition has a log on this broker, but appears not to exist to clients. Another broker may still read it
-        on the inter-broker listener, to repair its own copy.
+        Clients cannot see a hidden partition. Another broker may still read it on the inter-broker listener, to repair its
+        own copy.
         """
         partition = None
         if connection.listener.internal:

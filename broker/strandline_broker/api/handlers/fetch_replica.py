@@ -12,7 +12,7 @@ A *target* is one requested partition with its fetch offset, and a *row* is that
 2. It records the follower's progress.
 3. It adds the records that the follower lacks to the response.
 
-A fetch that finds nothing to send is *parked*, which means that its response is postponed.
+A fetch that finds nothing to send is parked.
 
 *Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `HIGH_WATERMARK_DELAY_MS` if the follower has
 not received the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker.

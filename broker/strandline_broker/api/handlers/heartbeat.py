@@ -7,8 +7,7 @@ Version notes: v3 static membership (KIP-345), v4 flexible.
 Each member of a classic group sends heartbeats to show that it is alive. The error code REBALANCE_IN_PROGRESS tells the
 member to join again.
 
-The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
-shard responds through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

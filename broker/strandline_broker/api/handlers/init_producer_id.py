@@ -13,8 +13,7 @@ two cases:
 - A transactional producer asks its coordinator. The new epoch *fences* earlier instances with the same transactional id,
   which means that their requests are rejected from then on.
 
-In the second case, the work is done by the *shard*, the part of the transaction coordinator that owns this transactional
-id. The shard delivers its result through a *ticket*, which the handler awaits.
+In the second case, the shard of this transactional id does the work, and the handler awaits its ticket.
 """
 
 from __future__ import annotations

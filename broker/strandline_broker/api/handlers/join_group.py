@@ -11,8 +11,7 @@ A rebalance of a classic group has two steps. First, all members send JoinGroup.
 *generation*, the numbered set of current members, and chooses one as the leader. Then the leader distributes the partitions
 with SyncGroup.
 
-The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
-shard responds through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

@@ -7,8 +7,7 @@ Version notes: v0-2 name one member, v3 several, by id or by group instance id (
 A consumer sends this request when it closes, so that its partitions are reassigned at once. An admin client sends it to
 remove static members, which do not leave by themselves.
 
-The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
-shard responds through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@ Differences from Kafka: none known. Each broker lists the groups that it coordin
 Version notes: v3 flexible, v4 filter by state (KIP-518), v5 group type (KIP-848).
 
 A client with Describe on the cluster sees every group. Any other client sees only the groups that it may describe, and gets
-no error for the rest. The groups are collected from the broker's *shards*, each of which holds the groups of one partition
-of `__consumer_offsets`.
+no error for the rest. The groups are collected from the broker's shards.
 """
 
 from __future__ import annotations

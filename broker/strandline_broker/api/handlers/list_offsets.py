@@ -19,10 +19,9 @@ timestamp is not a time, but selects a position such as the start or the end of 
 | `COPY_SIZE` | the bytes that a new replica must copy | `_measure_copies` |
 
 The last two are Strandline's own, and work only on the inter-broker listener. Group coordinators use the third to count the
-records that a consumer has missed. A *skip* is a range of offsets that was deleted before the consumer read it. A *jump* is
-the range of existing records that the consumer then passed over when it reset its position. `coordinator.offset_queries`
-defines the encoding, and `replica.copy_sizes` explains the fourth path. A broker that is too old for counts responds with
-UNSUPPORTED_VERSION. Skips need format 7, and jumps need format 8.
+records that a consumer has missed. A *skip* is a range of offsets that was deleted before the consumer read it.
+`coordinator.offset_queries` defines the encoding, and `replica.copy_sizes` explains the fourth path. A broker that is too
+old for counts responds with UNSUPPORTED_VERSION. Skips need format 7, and jumps need format 8.
 
 An `OffsetAt` is the result for one partition: a timestamp, an offset and a leader epoch, each -1 if it does not apply.
 """

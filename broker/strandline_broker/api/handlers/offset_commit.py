@@ -11,8 +11,7 @@ A consumer sends this request to store how far it has read, so that its group ca
 partitions that do not exist or that the client may not read, and passes the rest to the group coordinator. The rejected
 partitions are then merged into the coordinator's response, so the client gets a result for each.
 
-The coordinator's state is divided into *shards*, one for each partition of `__consumer_offsets`. The group's shard responds
-through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ An admin client sends this request to remove the offsets of topics that a group 
 partitions that do not exist or that the client may not read, and passes the rest to the group coordinator. The rejected
 partitions are then merged into the coordinator's response, so the client gets a result for each.
 
-The coordinator responds through a *ticket*, the pending response that `handle` returns.
+The coordinator responds through a ticket.
 """
 
 from __future__ import annotations

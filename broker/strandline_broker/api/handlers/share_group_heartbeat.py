@@ -7,8 +7,7 @@ member receives them sooner. Partitions that are added to a topic start at their
 This one request manages the membership of a share group. A member joins with epoch 0, leaves with epoch -1, and otherwise
 repeats its current epoch. The coordinator assigns the partitions and returns them in the response.
 
-The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
-shard responds through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

@@ -7,8 +7,7 @@ Version notes: v3 static membership (KIP-345), v4 flexible, v5 requires the prot
 This is the second step of a classic group's rebalance, after JoinGroup. Every member sends the request, but only the member
 that was chosen as the leader includes the assignments. The others wait for them.
 
-The handler passes the request to the group's *shard*, which holds the groups of one partition of `__consumer_offsets`. The
-shard responds through a *ticket*, the pending response that `handle` returns.
+The handler passes the request to the group's shard, which responds through a ticket.
 """
 
 from __future__ import annotations

@@ -3,16 +3,16 @@
     acknowledging ──all writes finished──▶ fetching ──records, a new error, or the deadline──▶ responded
 
 A share consumer *acquires* records, which locks them for a limited time, and *acknowledges* them in a later request. The
-share coordinator stores the acknowledgements. A request that cannot respond at once is *parked*, and `retry` runs whenever
+share coordinator stores the acknowledgements. A request that cannot respond at once is parked, and `retry` runs whenever
 something that it waits for has happened.
 
 A fetch acquires records only after its own acknowledgements are committed, for two reasons. The acknowledgements make room
 among the records in flight, and no lock duration is used up while the response waits for the share coordinator.
 
-A *share partition* is one group's delivery state for one partition. A `SharePartitionLeader` manages it on the partition's
-leader, and is called `leader` in this module. The share coordinator, which may be another broker, stores that state. A
-share partition delivers nothing until it has loaded its state from the coordinator, and only while it has a *lease*, a
-period for which a recent write to the coordinator allows it to deliver.
+A `SharePartitionLeader` manages a share partition on the partition's leader, and is called `leader` in this module. The
+share coordinator, which may be another broker, stores its state. A share partition delivers nothing until it has loaded
+its state from the coordinator, and only while it has a *lease*, a period for which a recent write to the coordinator allows
+it to deliver.
 
 A *row* is one partition's entry in the response. It has separate errors for the acknowledgements and for the fetch.
 

@@ -4,7 +4,7 @@ In a share group, several members read the same partition, and the broker locks 
 broker has one `ShareDelivery`, which holds three things for that purpose:
 
 - the *sessions*, which remember the partitions that each member fetches from this broker;
-- the *share partitions*, which track for one group and one partition which records are available, locked or done;
+- the share partitions;
 - the requests that are waiting, so that they can be abandoned when their connections close.
 
 A handler calls `admit`, finds the member's session, and passes it to a `ShareOperation`, which serves the request.

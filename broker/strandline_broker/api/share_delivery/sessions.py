@@ -52,7 +52,7 @@ _MAX_EPOCH: Final = (1 << 31) - 1
 
 
 class SessionPartition:
-    """Links one partition of a session to its *share partition*, the object that delivers its records to the group.
+    """Links one partition of a session to its share partition.
 
     The entry starts without a link. A fetch attaches it, and attaches it again if the share partition was replaced.
     """

@@ -5,8 +5,8 @@ such exchange is a *rebalance*. All members send JoinGroup, the coordinator star
 as the *leader*, and the leader's SyncGroup brings everyone's assignment. This module has the data and the elementary
 changes. `classic.protocol` decides when to make them.
 
-A JoinGroup or SyncGroup that must wait for other members is *parked*: it is stored in its `Member` without a response. Only
-this module responds to parked requests, which ensures that each gets exactly one response.
+A JoinGroup or SyncGroup that must wait for other members is parked in its `Member`. Only this module responds to parked
+requests, which ensures that each gets exactly one response.
 
 ```
                  all members gone, or removed from the group

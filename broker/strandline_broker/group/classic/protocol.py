@@ -1,7 +1,7 @@
 """The classic rebalance protocol: how members join, sync, send heartbeats, leave and expire.
 
 Whenever a member joins, leaves or changes its metadata, the partitions must be divided again. This *rebalance* has two
-phases. In both, a request that must wait for other members is *parked*, which means that its response is sent later.
+phases. In both, a request that must wait for other members is parked.
 
 1. *Join phase.* The members learn of the rebalance from their heartbeats, and send JoinGroup. These requests are parked
    until all members have rejoined or the rebalance timeout expires. All responses then announce the new generation, and the

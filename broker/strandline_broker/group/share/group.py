@@ -4,9 +4,9 @@ The members of a share group consume records like workers from a queue, and any 
 A member therefore never waits for another member to release a partition, and the group is only ever Empty or Stable. An
 empty group never expires.
 
-Which records the group has consumed is its *share state*. The share coordinators store that state for each partition, and
-they must initialize it before a member can fetch. This class only tracks for which partitions they have done so. A
-partition is *assignable* once its state is initialized, and a subscribed partition is *unready* until then.
+The share coordinators store the group's share state for each partition, and they must initialize it before a member can
+fetch. This class only tracks for which partitions they have done so. A partition is *assignable* once its state is
+initialized, and a subscribed partition is *unready* until then.
 
 `heartbeat` changes the members and their assignments, and `lifecycle` changes the list of partitions with state.
 

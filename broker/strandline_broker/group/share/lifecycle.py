@@ -1,8 +1,7 @@
 """Decides when the share state of a group is initialized and deleted, and records the progress of that work.
 
-*Share state* says which records of a partition a share group has consumed. The share coordinators store it, often on
-other brokers than the group's coordinator. The group only keeps a list, its `StateTopics`, of the stage that each
-partition is in:
+The share coordinators store a group's share state, often on other brokers than the group's coordinator. The group only
+keeps a list, its `StateTopics`, of the stage that each partition is in:
 
     (no state) ──subscribed──▶ initializing ──▶ initialized ──offsets or group deleted──▶ deleting ──▶ (no state)
                                      ▲───reset or lost───┘
@@ -17,7 +16,7 @@ After a failure or a failover, the marks from step 1 are still there, and `resum
 repeat the change. The caller runs one change per group at a time.
 
 A deleted topic keeps its entry in the list, because an administrator may undelete it. The entry is dropped when the topic
-is *purged*, which is its permanent removal.
+is purged.
 
 Source: Kafka 4.2, `GroupMetadataManager`, `GroupCoordinatorService`.
 """

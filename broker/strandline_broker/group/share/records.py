@@ -1,8 +1,8 @@
 """Converts the state of a share group (KIP-932) to and from records in `__consumer_offsets`, in Kafka's format.
 
 The coordinator appends a record for each change of a group, and a new coordinator rebuilds the group by replaying the
-records. They describe the members and their assignments. Which records the group has consumed is its *share state*, which
-the share coordinators store elsewhere. Type 15 only lists the partitions that have such state.
+records. They describe the members and their assignments. The share coordinators store the group's share state elsewhere.
+Type 15 only lists the partitions that have such state.
 
 Each record holds one `Part` of the group, and replaces the earlier record with the same key:
 

@@ -1,7 +1,7 @@
 """The share coordinator's state machine for one partition of `__share_group_state`.
 
 Every share partition hashes to one partition of that topic. The leader of that partition keeps the states of all those
-share partitions in a *shard*. The shard does no I/O. It returns `Effects`, which tell its caller what to append and which
+share partitions in a shard. The shard does no I/O. It returns `Effects`, which tell its caller what to append and which
 responses to send:
 
 1. `ShareShard.execute` applies the waiting operations, and returns their changes as one record batch, an *append*.

@@ -12,8 +12,6 @@ depends on the partition:
 | of an internal topic | the attempt fails with `AttemptError` |
 | one that the writer insists on | the attempt fails with `CoverageError` |
 | any other | the point lists it with the reason, and a restore uses its newest uploaded state |
-
-A *slice* is one PartitionSet, which holds the leaders and epochs of up to `SLICE_SIZE` partitions of a topic.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ the *writer*, sends these steps to all leaders:
 | Release | lets the commits continue |
 | Collect | uploads the partitions and stores its *part* of the point; the writer repeats this step until that is done |
 
-A transaction commits by writing a *marker* to each of its partitions. Between Hold and Release, no broker is in the middle
+A transaction commits by writing a marker to each of its partitions. Between Hold and Release, no broker is in the middle
 of that, so the ends of all partitions agree on which transactions are committed. Offsets comes before Cut, so that the
 results of the records that a group has consumed are in the logs before any log is cut. Only commits wait during the pause.
 Aborts, produce requests and fetches continue, and the slow uploads come after it.

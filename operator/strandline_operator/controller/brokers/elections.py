@@ -1,6 +1,6 @@
 """Decides the changes of partitions' leaders and replicas, and turns them into writes of PartitionSets.
 
-A PartitionSet, or *slice*, stores up to a hundred partitions of one topic. A partition can change in three ways:
+A partition can change in three ways:
 
 1. An *election* replaces a leader that has died, restarted or begun to *drain* (hand over its work before it stops). It
    also removes dead brokers from the in-sync replicas (ISR).
@@ -290,7 +290,7 @@ def _is_loss_accepted(world: World, slice_: PartitionSet, state: PartitionState)
     """Return whether an administrator has allowed an unclean election for a partition that has lost all its logs.
 
     An internal topic has no Topic on which to enable unclean elections. The Cluster's status names the loss as an
-    *incident* instead, and the administrator accepts that name in an annotation.
+    incident instead, and the administrator accepts that name in an annotation.
     """
     if state.leader != NO_LEADER or not has_lost_all(state, world.live_by_id):
         return False

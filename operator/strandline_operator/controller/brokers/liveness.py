@@ -108,8 +108,7 @@ class LivenessTracker:
         self._responded_at = 0.0
         # When the outstanding list was requested, or None if no list is outstanding.
         self._list_started_at: float | None = None
-        # By broker id, the process that was reported to have ended. An *incarnation* is the id of one run of a broker's
-        # process.
+        # By broker id, the process that was reported to have ended.
         self._ended_incarnations: dict[int, str] = {}
         # By broker id, when the broker last responded while its Lease was overdue. A renewal does not reset this.
         self._late_at: dict[int, float] = {}

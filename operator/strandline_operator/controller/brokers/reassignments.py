@@ -13,9 +13,8 @@ once. Each copy occupies one *slot*. A reassignment that only drops replicas cop
 A client may reassign a partition to another number of replicas than `spec.replicas`. This *override* stays until
 `spec.replicas` changes.
 
-A deleted topic is *hidden* from clients until it is purged, and a new topic may take its name meanwhile. Plans identify
-partitions by topic name, so they cannot refer to a hidden topic. Hidden partitions therefore move without a plan, and
-only to leave a broker that is being emptied.
+A new topic may take the name of a hidden one. Plans identify partitions by topic name, so they cannot refer to a hidden
+topic. Hidden partitions therefore move without a plan, and only to leave a broker that is being emptied.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Suspends and wakes a Cluster (design 4.3). Pure.
 
-Setting `spec.suspended` stops all brokers and keeps their data. Before they stop, the brokers *flush*: they upload all
-committed records to the bucket. Unsetting the field *wakes* the Cluster. The current phase is stored as a `Suspension` in
-an annotation of the ClusterState, and `decide_suspension` advances it by at most one step in each pass:
+Setting `spec.suspended` stops all brokers and keeps their data. Before they stop, the brokers flush their records to the
+bucket. Unsetting the field *wakes* the Cluster. The current phase is stored as a `Suspension` in an annotation of the
+ClusterState, and `decide_suspension` advances it by at most one step in each pass:
 
     awake ──spec.suspended──▶ Flushing ──complete, blocked or too slow──▶ Stopping ──no broker is alive──▶ Suspended
       ▲                                                                                                       │

@@ -1,8 +1,7 @@
 """Requests a flush, and describes its progress for the Cluster's status and for the command (design 7.6).
 
-A *flush* uploads all committed records to the bucket. A *request* is a unique value in an annotation of the Cluster.
-Brokers carry out the flush, and record its progress on the ClusterState and in their Leases. This module only writes the
-request and reads that progress.
+A *request* for a flush is a unique value in an annotation of the Cluster. Brokers carry out the flush, and record its
+progress on the ClusterState and in their Leases. This module only writes the request and reads that progress.
 
 The controller calls `flush_status`, which does no I/O. The command calls `request_flush`, which writes a request and polls
 the store until the flush is complete or blocked.

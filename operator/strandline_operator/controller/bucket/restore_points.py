@@ -1,9 +1,8 @@
 """Describes the newest restore point for the Cluster's status (design 7.8). Brokers take the points.
 
-Partitions upload their records independently, so the bucket may hold only a part of a transaction. A *restore point* is a
-consistent state of the partitions to which a restore can return without splitting transactions. The brokers record the
-newest point on the ClusterState. This module tells the user to which time a restore would return, or why there is no such
-point.
+Partitions upload their records independently, so the bucket may hold only a part of a transaction. The brokers record the
+newest restore point on the ClusterState. This module tells the user to which time a restore would return, or why there is
+no such point.
 """
 
 from __future__ import annotations

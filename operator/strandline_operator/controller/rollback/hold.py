@@ -4,10 +4,10 @@ After the store was restored from a backup, the brokers *write back* their newer
 do not write back the Cluster, Topics and Users from which that state was derived. Those objects may still be old, and
 applying them would undo the recovery. For example, an old Topic may have a shorter retention, which would delete records.
 
-The *hold* is the period after the write-back in which the controller makes no such change. It reports each change as a
-*difference*, a sentence such as "spec.replicas changes from 5 to 3". The hold ends when the objects agree with the
-brokers' state. An administrator can also end it by *accepting* the objects as they are, with an annotation on the Cluster
-that names the *incident*, which is the id of this recovery.
+The hold is the period after the write-back in which the controller makes no such change. It reports each change as a
+*difference*, a sentence such as "spec.replicas changes from 5 to 3". The hold ends when the objects agree with the brokers'
+state. An administrator can also end it by *accepting* the objects as they are, with an annotation on the Cluster that names
+the incident.
 
 `topic_hold` compares the Topics, and `user_hold` the Users. `hold_guard` stops a decision that ignores the hold.
 """

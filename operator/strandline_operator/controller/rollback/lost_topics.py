@@ -1,7 +1,7 @@
 """Compares the partitions that topics had with those in the store (design section 11.9). Pure.
 
-The partitions of a topic are stored in one or more PartitionSets, its *slices*. If a slice is deleted by mistake, the
-topic looks as if it were new or smaller. This module keeps the controller from acting on that appearance.
+If one of a topic's slices is deleted by mistake, the topic looks as if it were new or smaller. This module keeps the
+controller from acting on that appearance.
 
 A partition is *lost* if its PartitionSet has disappeared although its topic was not deleted. Three witnesses can know that:
 
@@ -12,7 +12,7 @@ A partition is *lost* if its PartitionSet has disappeared although its topic was
 
 A lost partition is never created again, because it would start empty while the brokers have its records. An administrator
 either lets the brokers write their copies of the slices back, or *abandons* a topic, which frees its name. Each choice
-has an id, called an *incident*. The administrator chooses by putting that id into the Cluster's annotation
+has an incident as its id. The administrator chooses by putting that id into the Cluster's annotation
 `strandline.io/accept`.
 """
 

@@ -2,16 +2,14 @@
 
 After the store was restored from a backup, the brokers may have a newer state than the store. A recovery has these steps:
 
-1. The controller begins an *incident*, which is one recovery with a unique id. Each broker *freezes* its *view*, its cached
-   copy of the cluster's objects, so that the older store cannot overwrite it. The broker announces the view in its Lease.
-   A view has *evidence* if its broker has itself seen that the store is older.
+1. The controller begins an incident. Each broker *freezes* its view, so that the older store cannot overwrite it. The
+   broker announces the view in its Lease. A view has *evidence* if its broker has itself seen that the store is older.
 2. When all brokers have announced, the controller takes the history of the newest view. The brokers that share this history
    are the *witnesses*. An administrator can instead *choose* a broker, and the controller then waits for no other broker.
 3. For each kind of object, the controller names the witness with the newest copies as the *donor*, which writes them back.
 4. The donors record their own progress, and the last one starts the hold (see `hold`).
 
-An *era* is the numbered period between two recoveries. A restored store issues the same resource versions again, so
-versions can be compared only within one era.
+A restored store issues the same resource versions again, so versions can be compared only within one era.
 
 Until the hold, the controller makes no other decision. `strandline_cluster.model.recovery` defines the records, and design
 section 11.5 has the rules.

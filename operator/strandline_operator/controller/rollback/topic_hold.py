@@ -1,8 +1,8 @@
 """Compares Topics with the recovered PartitionSets during a hold (see `hold`). Pure.
 
 After the store was restored from a backup, the brokers have written their newer PartitionSets back, but the Topics may
-still be old. Applying an old Topic could shorten a retention or delete a topic. The *hold* is the period in which the
-controller prevents that, and an *incident* is the id of the recovery that led to it.
+still be old. Applying an old Topic could shorten a retention or delete a topic. The controller prevents that during the
+hold.
 
 A Topic that differs from its PartitionSets is not applied, and reports its differences until its manifest is corrected.
 

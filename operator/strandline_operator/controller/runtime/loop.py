@@ -2,8 +2,8 @@
 
 All state is in the store, so a controller may be killed at any moment and another one continues.
 
-The controller reads the store through a *view*, a cache that watches keep current. Where a lagging watch could cause a
-wrong decision, the controller first *lists* the objects, which reads them from the store again.
+The controller reads the store through a view. Where a lagging watch could cause a wrong decision, the controller first
+*lists* the objects, which reads them from the store again.
 
 A *pass* takes a snapshot of the cluster (a `World`), calls `decide`, and writes the resulting actions. Topics share
 placement and limits, so one pass decides about all changed topics together. The work queue determines when a pass runs and
@@ -18,8 +18,8 @@ A status *flips* if a condition changes, and not only a count in its message (se
 
 Rebalances are planned from a second queue, because a plan can take seconds.
 
-A *recovery* follows when the store was restored from a backup and is older than the brokers' state. It starts a new *era*,
-and is followed by a *hold*, in which possibly outdated objects are not applied (see `rollback.hold`).
+A *recovery* follows when the store was restored from a backup and is older than the brokers' state. It starts a new era,
+and is followed by a hold (see `rollback.hold`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Watches the objects that a Cluster's controller needs from outside the Cluster's namespace.
 
-A *tenant* is another namespace that may declare Topics for the Cluster. The controller needs the Topics of every tenant.
-If the Cluster selects its tenants by label, the controller also needs the Namespace objects. In each pass, it calls
-`follow_namespaces` and `follow_tenants` with what it needs now, and they start or stop the watches accordingly.
+The controller needs the Topics of every tenant. If the Cluster selects its tenants by label, the controller also needs the
+Namespace objects. In each pass, it calls `follow_namespaces` and `follow_tenants` with what it needs now, and they start or
+stop the watches accordingly.
 
 Each namespace has its own *informer*, a cache that lists the objects once and then follows their changes. A namespace
 that is slow or unreadable therefore delays neither elections nor other tenants.

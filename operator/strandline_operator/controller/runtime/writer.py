@@ -8,8 +8,7 @@ conditions that make it fail if its object has changed. Tests cannot protect aga
 example, a broker looks empty if the cache lacks a new PartitionSet with a replica on it. Before an action that relies on
 the absence of an object, the writer therefore *confirms* that absence with a list from the store.
 
-During the *hold* that follows a restore of the store from a backup, the writer also rejects destructive actions (see
-`rollback.hold_guard`).
+During a hold, the writer also rejects destructive actions (see `rollback.hold_guard`).
 """
 
 from __future__ import annotations

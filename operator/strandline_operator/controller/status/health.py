@@ -1,9 +1,9 @@
 """Turns the brokers' reports of problems, repairs and scrubs into status fields and conditions (design 4.1).
 
-The operator polls `/v1/problems` on each broker. A response lists current problems, *incidents* (damaged data that was
-repaired or lost), and the progress of *scrubs* (background reads that verify stored data). Data is stored in two
-*tiers*: the brokers' volumes and the bucket. `parse_report` reads one response, `Health.of` combines all responses, and
-`problem_entries` and `history_fields` compute the status fields. The module does no I/O.
+The operator polls `/v1/problems` on each broker. A response lists current problems, *damage incidents* (data that was
+repaired or lost), and the progress of scrubs. Data is stored in two *tiers*: the brokers' volumes and the bucket.
+`parse_report` reads one response, `Health.of` combines all responses, and `problem_entries` and `history_fields` compute
+the status fields. The module does no I/O.
 
 `status.problems` has one entry for each reason, because a condition can show only one reason at a time. The conditions
 are derived from these entries:

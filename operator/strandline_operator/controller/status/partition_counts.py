@@ -1,7 +1,7 @@
 """Counts the offline and under-replicated partitions of topics, and describes them as problems. The module does no I/O.
 
 `count` examines one topic, and `partition_problems` turns the counts into problems for a status. A topic's partitions
-are stored in *slices*, which are PartitionSet objects with a range of partitions each.
+are stored in slices.
 
 The Cluster's status needs the sum over all topics, but one run of the controller may examine only a few topics. A
 `Tally` therefore keeps each topic's latest counts from one run to the next.

@@ -1,7 +1,7 @@
 """Creates a Cluster's internal topics and raises their replication factor as brokers arrive. The module does no I/O.
 
-Like any topic, an internal topic is stored in *slices*: PartitionSet objects with a range of partitions each. Slice 0
-makes the topic visible to clients, so it is created only after all other slices exist.
+Like any topic, an internal topic is stored in slices. Slice 0 makes the topic visible to clients, so it is created only
+after all other slices exist.
 
 `__consumer_offsets` is created with the Cluster. `__transaction_state` and `__share_group_state` are created when a broker
 reports their first use in the ClusterState, because most clusters never need them.

@@ -1,9 +1,8 @@
 """Decides the next step in the life of one Topic object: creation, configuration, growth, deletion or undelete.
 
 `decide_topic` compares a Topic with `World`, the controller's snapshot of the cluster, and returns the writes to make
-and the problems to report. It does no I/O. The Kafka topic itself is stored in *slices*, which are PartitionSet objects
-with a range of partitions each. A topic is *served* while clients can see it. An *heir* is another Topic that declares
-the same topic, as after a rename.
+and the problems to report. It does no I/O. The Kafka topic itself is stored in slices. A topic is *served* while clients
+can see it. An *heir* is another Topic that declares the same topic, as after a rename.
 
     (no Topic) ──apply──▶ finalizer set ──▶ slices created ──▶ served ◀──────────────┐
                                                                  │                   │ re-applied: adopted

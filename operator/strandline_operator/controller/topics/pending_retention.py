@@ -2,8 +2,8 @@
 
 For example, a typo lowers `retention.ms` from a week to a minute. Brokers would delete the records at once, so the
 change first waits for the Cluster's `spec.retentionGracePeriod`. An *approval* is an annotation that names the new value
-and skips the wait. Brokers read a topic's settings from its *slices* (PartitionSet objects), and the *record* below is a
-`PendingChange`, not a Kafka record. The module does no I/O.
+and skips the wait. Brokers read a topic's settings from its slices, and the *record* below is a `PendingChange`, not a
+Kafka record. The module does no I/O.
 
 The slices keep the former values during the grace period, so no broker sees a delayed value. An annotation on the first
 slice records the delayed values and the deadline:

@@ -1,7 +1,6 @@
 """Decides when deleted topics are purged, which removes their records permanently. The module does no I/O.
 
-A topic's *slices* are the PartitionSet objects that store it. A *hold* is the phase of a recovery in which the slices
-are current again, but the Topics, Users and the Cluster may still come from an old backup. No new purge starts then.
+No new purge starts during a hold, because the Topics may still come from an old backup.
 
 A deleted topic is hidden, and can be undeleted until its grace period ends (see `lifecycle`). Its purge has two steps. The
 controller first records the topic's id in `ClusterState.purgedTopicIds`, which lets brokers delete the records. A later

@@ -1,7 +1,6 @@
 """Creates and changes the slices of a topic, and chooses the brokers for their partitions. The module does no I/O.
 
-A *slice* is a PartitionSet object that stores up to `SLICE_SIZE` consecutive partitions of one topic. Slice 0 makes the
-topic visible to clients, so it is created last.
+Slice 0 makes the topic visible to clients, so it is created last.
 
 A *pass* is one run of the controller over a snapshot of the cluster, and may create many topics. The snapshot does not
 show the writes of the pass itself, so every topic would choose the same brokers and claim the same free capacity. All

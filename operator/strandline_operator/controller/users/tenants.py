@@ -1,9 +1,8 @@
 """Applies the rules of `strandline_cluster.tenancy` to a snapshot of the cluster, and reports on tenants.
 
-A *tenant* is another namespace that may have Topics and Users in the Cluster, within a name prefix and within limits. A
-*grant* gives a namespace its prefix, and the ClusterState records the grants so that brokers apply them too. A topic's
-*owner* is recorded in its first PartitionSet and says which tenant the topic belongs to. A *foreign* Topic is one that
-is outside the Cluster's namespace.
+A *grant* gives a namespace its prefix, and the ClusterState records the grants so that brokers apply them too. A topic's
+*owner* is recorded in its first PartitionSet and says which tenant the topic belongs to. A *foreign* Topic is one that is
+outside the Cluster's namespace.
 
 The module does no I/O. Its functions return writes, problems and status fields to the controller.
 """

@@ -27,8 +27,7 @@ There are two exceptions:
 - An invalid User must not be able to authenticate without its Deny rules. If its AccessRules disappear, it loses its
   credential, and its Deny rules and quota are written back from a copy (`last_valid`). It also has no credential while
   it declares Deny rules and has no AccessRules.
-- A *tenant* is a namespace whose Users are confined to names with a certain prefix. If a tenant loses a permission,
-  `_confine` removes that permission from the last valid state too.
+- If a tenant loses a permission, `_confine` removes that permission from the last valid state too.
 
 A plan is only the goal. Users are stored one by one, and any write can fail, so every state on the way must be safe as
 well. `next_rules` and `may_issue_credential` decide how much of a plan may be written now. For example, an Allow rule is
