@@ -19,10 +19,10 @@ import click
 from strandline_cli.text import UNSAFE_IN_LINES
 from strandline_cli.text import escape_json as escape_json
 from strandline_cli.text import format_table as format_table
-from strandline_cli.text import plural as plural
 from strandline_cli.text import printable as printable
 from strandline_cli.text import safe as safe
 from strandline_cli.text import warn as warn
+from strandline_cluster.wording import plural as plural
 
 Command = Callable[..., Any]
 TABLE, WIDE, JSON, YAML, NAME = "table", "wide", "json", "yaml", "name"

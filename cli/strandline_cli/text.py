@@ -10,6 +10,8 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 
+from strandline_cluster.wording import plural
+
 # Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 # The same without the newline, for text of several lines.
@@ -32,11 +34,6 @@ def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
         "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
         for line in lines
     )
-
-
-def plural(count: int, noun: str) -> str:
-    """Return `1 topic` or `2 topics`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def duration(time_ms: int) -> str:

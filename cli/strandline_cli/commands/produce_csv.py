@@ -30,7 +30,8 @@ from strandline_cli.commands.produce_files import (
     open_text,
 )
 from strandline_cli.commands.produce_input import InputError
-from strandline_cli.text import note, plural, warn
+from strandline_cli.text import note, warn
+from strandline_cluster.wording import plural
 
 _DELIMITERS: Final = ",;\t|"
 _DECLARATION: Final = re.compile(r'"?sep=([^"\n])"?[,;\s]*', re.IGNORECASE)

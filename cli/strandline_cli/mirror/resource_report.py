@@ -29,8 +29,7 @@ from strandline_cli.mirror.status import (
     TopicStatus,
     format_time,
 )
-from strandline_cli.text import plural
-from strandline_cluster.wording import first_names
+from strandline_cluster.wording import first_names, plural
 from strandline_cluster.workers import NOTE, PROMOTED, STALLED, WAITING, finding
 
 # A mirror that is further behind is not ready.

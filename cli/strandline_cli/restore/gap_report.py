@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from strandline_cli.text import plural
 from strandline_cluster.mirroring import is_following
-from strandline_cluster.wording import first_names
+from strandline_cluster.wording import first_names, plural
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.restore.plan import FoundPartition, FoundTopic, Gap
 

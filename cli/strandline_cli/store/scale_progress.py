@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from strandline_cli.store import summary
-from strandline_cli.text import plural
 from strandline_cluster import transitions
 from strandline_cluster.model import (
     BrokerLease,
@@ -21,6 +20,7 @@ from strandline_cluster.model import (
     Rebalance,
 )
 from strandline_cluster.reasons import Reason
+from strandline_cluster.wording import plural
 
 
 @dataclass(frozen=True, slots=True)

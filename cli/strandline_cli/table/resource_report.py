@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from strandline_cli.text import plural
 from strandline_cluster.model.table import OpenTransaction, TableStatus
 from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.wording import plural
 from strandline_cluster.workers import NOTE, STALLED, WAITING, finding
 
 # A commit is overdue when rows have waited for two commit intervals plus this time.
