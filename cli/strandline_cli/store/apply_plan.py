@@ -66,7 +66,7 @@ from strandline_cluster.validation.schema import ManifestError, Problem
 from strandline_cluster.wording import first_names
 from strandline_operator.controller.losses import ambiguous_settings, cluster_losses
 from strandline_operator.controller.topics.adoption import adoption_patch, current_replicas, kept_retention
-from strandline_operator.controller.topics.undelete import undelete_target
+from strandline_operator.controller.topics.undelete import awaits_replacement, undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 
 BEING_DELETED = "is being deleted; apply it again when it is gone"
@@ -500,7 +500,9 @@ class ApplyPlanner:
             return ObjectChange(None, wanted, warnings=tuple(config_losses(current, limited)))
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
-        elif existing is not None and not self._may_be_replaced(existing, topic):
+        elif existing is not None and (
+            existing.deleting or not awaits_replacement(self._world, topic, existing)
+        ):
             defaults, tiering = self._world.topic_defaults, has_tiering(self._world)
             wanted = apply_patch(wanted, adoption_patch(topic, existing, defaults, tiering=tiering))
         change = _change(old, wanted)
@@ -514,13 +516,6 @@ class ApplyPlanner:
         if existing is None:
             return change
         return replace(change, warnings=tuple(self._topic_losses(existing, Topic.from_object(change.new))))
-
-    def _may_be_replaced(self, existing: TopicSets, topic: Topic) -> bool:
-        """Return whether the Topic requests an undelete while another topic of that name is being served.
-
-        The Topic must not adopt the served topic's settings then, because they would apply to the undeleted records.
-        """
-        return not existing.deleting and undelete_target(self._world, topic) is not None
 
     def _topic_losses(self, existing: TopicSets, topic: Topic) -> Iterator[str]:
         """Yield the warnings about replicas and retention that result from applying `topic` to an existing topic."""

@@ -79,7 +79,8 @@ def _blocks_undelete(world: World, topic: Topic, served: TopicSets) -> bool:
 
 def _takes_over_new_topic(world: World, topic: Topic, served: TopicSets) -> bool:
     """Return whether another Topic, which belongs to a Kafka client, has created the topic `served`."""
-    others = (other for other in world.inventory.topics_named[topic.topic_name] if other is not topic)
+    # `strandline apply` asks about a Topic that is not stored yet, so the name may have none.
+    others = (other for other in world.inventory.topics_named.get(topic.topic_name, ()) if other is not topic)
     return any(other.is_from_client and _has_created(other, served) for other in others)
 
 

@@ -105,3 +105,22 @@ def test_an_undelete_adopts_no_retention_from_the_topic_that_has_taken_the_name(
         invoke("apply", "-f", "-", "--data-dir", cluster.path, stdin=yaml.safe_dump(manifest)).exit_code == 0
     )
     assert "config" not in cluster.get(TOPIC, "user-events")["spec"]
+
+
+def test_a_leftover_undelete_annotation_does_not_prevent_an_adoption(cluster):
+    cluster.add_topic("orders", deletionPolicy="Delete")
+    cluster.delete_topic("orders")
+    cluster.add_topic("orders", config={"retention.ms": "365d"})
+    cluster.delete_topic("orders")  # This topic is retained, and the first one can still be undeleted.
+    manifest = {
+        "apiVersion": "strandline.io/v1alpha1",
+        "kind": TOPIC,
+        "metadata": {"name": "orders", "annotations": {"strandline.io/undelete": "true"}},
+        "spec": {"clusterRef": {"name": "demo"}},
+    }
+    result = invoke("apply", "-f", "-", "--data-dir", cluster.path, stdin=yaml.safe_dump(manifest))
+    planned = cluster.get(TOPIC, "orders")["spec"]
+    cluster.settle()
+    assert cluster.get(TOPIC, "orders")["spec"]["config"] == {"retention.ms": YEAR_MS}
+    assert "warning" not in result.stderr
+    assert planned == cluster.get(TOPIC, "orders")["spec"]
