@@ -1,6 +1,6 @@
 """The recorded state of a suspension, and the delay of retention that follows from it. This module does no I/O.
 
-A user *suspends* a Cluster with `spec.suspended`. The controller then *flushes* the cluster, which uploads its records to
+A user *suspends* a Cluster with `spec.suspended`. The controller then flushes the cluster, which uploads its records to
 the bucket, and stops all brokers. The volumes stay. When the user unsets the field, the cluster *wakes*:
 
     awake ──▶ Flushing ──▶ Stopping ──▶ Suspended ──▶ Waking ──▶ awake

@@ -12,7 +12,7 @@ requests the offsets from the brokers.
     @1798135200000            the same, for a time since 1970
 
 There are two ways to request offsets. `list_offsets` retries, and fails if a partition keeps failing. `known_offsets`
-omits such partitions, which suits a *view*: a command that only displays the state of the cluster.
+omits such partitions, which suits a command that only displays the state of the cluster.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ the secret in its URL that keeps other users of the machine out. The command get
 - If `strandline dev` starts it, that process passes its own socket with --socket-fd, and writes the token to standard
   input. The console then prints no URL, and exits when standard input closes.
 
-Kafka's protocol does not report objects such as Users and Rebalances. The console reads those from the *cluster store*,
+Kafka's protocol does not report objects such as Users and Rebalances. The console reads those from the cluster store,
 which is Kubernetes with --cluster-name, or the data directory of a local cluster. It also works without a store.
 """
 

@@ -1,7 +1,7 @@
 """`strandline groups requeue`: gives the jobs that a share group has failed to process another try.
 
 A *queue* is a topic that a share group reads, and a *job* is one of its records. If the group gives up on a job, the
-broker writes a *letter* about it to the group's dead-letter topic. Once the cause is fixed, this command reads the
+broker writes a letter about it to the group's dead-letter topic. Once the cause is fixed, this command reads the
 letters, and writes their jobs to the end of the queue again.
 
 The command remembers which letters it has handled as the committed offsets of a consumer group, the *progress group*. A

@@ -13,7 +13,7 @@ These kinds of objects in the store matter here:
     ClusterState   the cluster's internal state, such as the brokers that are being removed
     Lease          one for each broker, which renews it while it runs and reports its addresses there
     Topic          the declaration of a topic
-    PartitionSet   the leaders and replicas of a range of a topic's partitions; also called a *slice* of the topic
+    PartitionSet   the leaders and replicas of a range of a topic's partitions; also called a slice of the topic
     Rebalance      a request to move replicas between brokers, and its progress
 
 Other command modules use `with_store` and `read_slices` to read the store, and `describe_objects` to print its objects.

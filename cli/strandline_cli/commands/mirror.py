@@ -1,7 +1,7 @@
 """`strandline mirror`: copies topics from another cluster with the same offsets, so that applications can move over.
 
-A Mirror manifest selects topics in the *source* cluster. A *copier* (`strandline_cli.mirror.copier`) copies them into
-the *target*, a Strandline cluster, where they are read-only for other clients. The *promotion* of a topic ends the
+A Mirror manifest selects topics in the *source* cluster. A copier (`strandline_cli.mirror.copier`) copies them into
+the *target*, a Strandline cluster, where they are read-only for other clients. The promotion of a topic ends the
 copying and makes the topic writable. A migration uses the commands in this order:
 
 1. `plan` shows what would be copied.

@@ -1,8 +1,7 @@
 """The part of `strandline mirror` that deals with a Mirror object on Kubernetes.
 
-A Mirror copies topics from another cluster. Its topics are read-only until their *promotion*, which ends the copying.
-For each Mirror, the operator starts a pod that runs the *copier*, the component that does this work. The user's
-commands and the copier communicate only through the Mirror object:
+A Mirror copies topics from another cluster. Its topics are read-only until their promotion. For each Mirror, the operator
+starts a pod that runs the copier. The user's commands and the copier communicate only through the Mirror object:
 
 - The copier regularly writes a *report* with its lag and problems to the status. `mirror status --name` prints it.
 - `mirror promote --name` adds topics to `spec.promote`. The copier promotes them, and its report then says so.

@@ -1,7 +1,7 @@
 """`strandline recover`: shows and makes the decisions that a cluster needs after a restore from an older backup.
 
 After such a restore, the cluster's metadata and its brokers' volumes can disagree about the history of a partition. If
-resolving that could lose records, the cluster waits for its administrator. Such a situation is an *incident*. The
+resolving that could lose records, the cluster waits for its administrator. Such a situation is an incident. The
 status of the Cluster or of a Topic names and describes it.
 
 The administrator decides with one of two annotations on the Cluster, and each incident waits for a particular one:

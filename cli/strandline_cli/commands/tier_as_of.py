@@ -7,9 +7,8 @@ mistake, such as a retention that was too short.
 `as_of_option` parses the time. `ls` and `verify` then call `opened_as_of`, which gives them the right store with or
 without the option.
 
-A restore to an earlier time normally uses the *restore point* of that time, a set of positions at which every
-transaction is either complete or absent. `verify` therefore also calls `history_findings`, which checks that such a
-restore could begin.
+A restore to an earlier time normally uses the restore point of that time. `verify` therefore also calls `history_findings`,
+which checks that such a restore could begin.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`strandline tier flush`: makes a running cluster upload everything to its bucket now, and waits for the result.
 
-Brokers upload in the background, so the bucket normally lacks the newest records. A *flush* closes that gap, for
-example before the cluster is deleted and restored elsewhere. The command requests it with an annotation on the Cluster.
-The brokers do the work and report their progress in the cluster's store, where the command reads it.
+Brokers upload in the background, so the bucket normally lacks the newest records. A flush closes that gap, for example
+before the cluster is deleted and restored elsewhere. The command requests it with an annotation on the Cluster. The brokers
+do the work and report their progress in the cluster's store, where the command reads it.
 
 A complete flush has everything that was committed before the request. But a restore preserves exactly-once processing
 only if two more conditions hold, so the result reports both:

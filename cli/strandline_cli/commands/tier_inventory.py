@@ -5,10 +5,9 @@ object that has vanished together with all references to it, such as a whole top
 each cluster, and returns each problem as a `Finding`:
 
 1. Every object that an *inventory* names must exist. Each broker writes such a list of required objects to the bucket.
-2. The cluster must have a readable *cluster record*. That object holds the ACLs. A running cluster rewrites it
+2. The cluster must have a readable cluster record. That object holds the ACLs. A running cluster rewrites it
    regularly, so its time also shows when the cluster was last alive.
-3. A running cluster must keep replacing its *restore point*, the latest state to which a restore can return without
-   splitting a transaction. A point that was not replaced in time is *overdue*.
+3. A running cluster must keep replacing its restore point. A point that was not replaced in time is *overdue*.
 """
 
 from __future__ import annotations

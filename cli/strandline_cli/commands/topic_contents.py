@@ -3,7 +3,7 @@
 A topic's *contents* are what its running brokers report: the offsets of each partition, the retention settings and the
 consuming groups. `client.admin.topic_contents` reads them. Any part can be unknown, and is then None.
 
-With tiered storage, a partition's records are in two *tiers*, which can overlap. The *bucket* has the records that are
+With tiered storage, a partition's records are in two *tiers*, which can overlap. The bucket has the records that are
 uploaded, and the brokers' *volumes* have the newest ones. A partition with 100 records might show:
 
     FIRST  END  RECORDS  IN-BUCKET  ON-VOLUME

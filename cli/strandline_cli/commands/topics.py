@@ -1,8 +1,8 @@
 """`strandline topics`: lists, describes, creates, alters, deletes and undeletes topics.
 
 The commands work with two kinds of cluster. A *remote* cluster is any Kafka cluster at the address `target.server`. A
-*local* cluster is that of `strandline dev`, whose data directory contains the *cluster store*, a database of
-Kubernetes-style objects. The store has more detail than Kafka's protocol, and can be read while the brokers are stopped.
+*local* cluster is that of `strandline dev`, whose data directory contains the cluster store. The store has more detail than
+Kafka's protocol, and can be read while the brokers are stopped.
 
     command            local cluster                                   remote cluster
     list, describe     the store, and record counts from the brokers   Kafka's API
@@ -10,10 +10,9 @@ Kubernetes-style objects. The store has more detail than Kafka's protocol, and c
     delete             Kafka's API, or the store for an object alone   Kafka's API
     undelete           the store                                       only through the Kubernetes API
 
-The store describes a topic with two kinds of object. A *Topic object* declares the topic, and its object name can differ
-from the topic's name in Kafka. PartitionSets, also called *slices*, each hold the state of some of the topic's
-partitions. A *retained* topic has slices but no Topic object in this namespace, usually because the object was deleted
-with deletionPolicy Retain. Clients can still use such a topic.
+The store describes a topic with its slices. A *Topic object* declares the topic, and its object name can differ
+from the topic's name in Kafka. A *retained* topic has slices but no Topic object in this namespace, usually because the
+object was deleted with deletionPolicy Retain. Clients can still use such a topic.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
 """Implements `strandline topics undelete`, and the warnings with which `topics delete` tells the user about it.
 
-A deleted topic is first only hidden from clients. Its records are *purged*, that is removed from storage, after a grace
-period. Until then the cluster store keeps the topic's PartitionSets, the objects with the state of its partitions. A
-`TopicSets` is all PartitionSets of one topic. A name can be reused meanwhile, so several deleted topics and one live
-topic can have the same name, and only their ids differ. A name's *owner* is the Topic object that declares it now, and a
-`World` is a snapshot of all these objects.
+A deleted topic is first only hidden from clients. Its records are purged after a grace period. Until then the cluster store
+keeps the topic's PartitionSets, the objects with the state of its partitions. A `TopicSets` is all PartitionSets of one
+topic. A name can be reused meanwhile, so several deleted topics and one live topic can have the same name, and only their
+ids differ. A name's *owner* is the Topic object that declares it now, and a `World` is a snapshot of all these objects.
 
 Kafka has no request that undeletes a topic. The command therefore works through the store, as a user would with kubectl:
 

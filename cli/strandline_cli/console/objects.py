@@ -1,8 +1,7 @@
 """Reads what Kafka's protocol cannot tell the console: Users, tenants, Rebalances and brokers' HTTP addresses.
 
-This data is in the *cluster store*, which is the Kubernetes API or the database file of `strandline dev`. The console
-reads the store with the access of the person who started it. `server` sends the returned dictionaries to the browser as
-JSON, and `status` uses the HTTP addresses.
+This data is in the cluster store. The console reads the store with the access of the person who started it. `server` sends
+the returned dictionaries to the browser as JSON, and `status` uses the HTTP addresses.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decides which bucket `strandline dev` starts with, and prevents a start with the wrong one.
 
-Brokers move older records to the *bucket*, which is an object store or a directory, and then delete their own copies. A
-cluster that starts with another bucket cannot read those records. The data directory therefore records its bucket in the
-file `bucket.json`, and `choose_bucket` takes the first of these that exists:
+Brokers move older records to the bucket, and then delete their own copies. A cluster that starts with another bucket cannot
+read those records. The data directory therefore records its bucket in the file `bucket.json`, and `choose_bucket` takes the
+first of these that exists:
 
 1. The *given* bucket, from --bucket.
 2. The *recorded* bucket, from `bucket.json`.

@@ -270,8 +270,7 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
 class Stored(NamedTuple):
     """What the supervisor must know about an existing cluster before it starts any broker.
 
-    An *incarnation* identifies one run of a broker process. A broker writes it to its Lease, the object in the store
-    with which it shows that it is alive.
+    A broker writes its incarnation to its Lease, the object in the store with which it shows that it is alive.
     """
 
     cluster: str

@@ -2,7 +2,7 @@
 
 `strandline dev` runs a cluster on one machine, without Kubernetes. `DevSession` takes over Kubernetes' duties: it keeps
 the cluster's objects in SQLite, runs the operator's controllers, and restarts brokers that exit. Each broker announces
-itself in a Lease object. The Lease's *incarnation* identifies the process that wrote it, so the session can tell a new
+itself in a Lease object. The Lease's incarnation identifies the process that wrote it, so the session can tell a new
 broker's Lease from one that the previous run has left.
 
 `dev` starts the broker processes first and imports this module while they recover their logs.

@@ -1,8 +1,7 @@
 """Restores the ACLs, quotas and users that Kafka clients created in a lost cluster (the *source*).
 
 These make up a cluster's *access state*. Clients create them through the Kafka API, so applying the Kubernetes
-manifests again does not bring them back. The source's brokers therefore write them to the bucket, in an object called
-the *cluster record*.
+manifests again does not bring them back. The source's brokers therefore write them to the cluster record in the bucket.
 
 `inherited_contents` selects what the new cluster gets from that record, and `restore_access` creates it in the new
 cluster's store. `first_producer_id_block` uses the same record to keep the producer ids of the two clusters apart.

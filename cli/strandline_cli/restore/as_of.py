@@ -5,9 +5,8 @@ chosen time, so that the ordinary restore can read from it. This module checks t
 and builds the `Source` for the restore. It writes nothing. Design 7.9 lists the hazards.
 
 Records, offsets and settings come from the chosen time. *Access* (ACLs, quotas and users) does not, because that would
-revive permissions that were revoked since. It comes from the newest *cluster record*, the object in which brokers store
-their access state, even if that object was deleted. If a *successor*, a cluster restored from the source, has replaced
-the source, the newest record may be the successor's.
+revive permissions that were revoked since. It comes from the newest cluster record, even if that object was deleted. If a
+*successor*, a cluster restored from the source, has replaced the source, the newest record may be the successor's.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Plans a restore, and copies the objects of the old cluster (the *source*) to the new cluster's prefix of the bucket.
 
-In the bucket, each partition has segment objects and a *manifest* that lists them. Each topic has a *topic manifest*
-with its settings. `Copy.prepare` reads the manifests and decides what to restore, and `Copy.run` writes the objects.
-Design 7.7 has the background.
+In the bucket, each partition has segment objects and a manifest. Each topic has a *topic manifest* with its settings.
+`Copy.prepare` reads the manifests and decides what to restore, and `Copy.run` writes the objects. Design 7.7 has the
+background.
 
 The source may still be running, so it may delete an object between the plan and the copy. `Copy.run` therefore works in
 *rounds*:
@@ -59,7 +59,7 @@ class Copy:
 
     - `choice` has the topics that the user has selected or left out. With `strict`, each of its names must match a topic.
     - `attempt` numbers the attempts of this restore. It is part of the keys of new manifests, so no key is used twice.
-    - `target` selects the state to restore: the newest uploads, or the *restore point*, at which transactions are whole.
+    - `target` selects the state to restore: the newest uploads, or the restore point, at which transactions are whole.
     - `deep` reads every copied object back and verifies its batches.
     - `allows_gaps` leaves out the records of missing and damaged objects instead of stalling.
     """

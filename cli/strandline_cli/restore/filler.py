@@ -4,7 +4,7 @@ A partition's manifest lists its segment objects, and their offsets must be cont
 user accepts that, the restore covers its offsets (the *gap*) with a *filler*. A filler consists of empty batches, which
 consumers skip as they do in a compacted log.
 
-The lost object may also have had commit and abort *markers*. Suppose that a transaction has records at offsets 90 to
+The lost object may also have had commit and abort markers. Suppose that a transaction has records at offsets 90 to
 99, and its abort marker was at 120, in a gap from 100 to 199. Without that marker, the transaction would stay open, or
 its producer's next commit would make the aborted records visible. The filler therefore has a marker for each
 transaction that ended in the gap.

@@ -1,8 +1,7 @@
 """The part of a restore's report that describes its restore point. This module does no I/O.
 
 Partitions upload their records independently, so the newest uploads may contain only a part of a transaction. A running
-cluster therefore regularly stores a *restore point*: a set of end offsets at which all transactions are whole and match
-the committed group offsets.
+cluster therefore regularly stores a restore point.
 
 A restore to the point is consistent, but the user must learn of its limits. Records that were uploaded after the point
 are *left behind* in the old cluster's part of the bucket. A partition for which the point has no end offset is

@@ -7,8 +7,8 @@ Its central statement is the *verdict*, which says how consistent the restored d
 
 | the data comes from | verdict |
 |---|---|
-| a *flush* (an upload of everything) while the applications were stopped | exactly-once holds |
-| a *restore point* (offsets at which transactions are whole) | the cluster returns to the time of the point |
+| a flush (an upload of everything) while the applications were stopped | exactly-once holds |
+| a restore point (offsets at which transactions are whole) | the cluster returns to the time of the point |
 | the last uploads of each partition | exactly-once does not hold, with the reason |
 
 The word "gap" has two meanings here. `Report.gaps` has the ranges of offsets whose objects the bucket has lost. A

@@ -1,6 +1,6 @@
 """Decides which of the clusters in a bucket is restored. That cluster is the *source*.
 
-A bucket can have many clusters, each under its own id. Each has a *cluster record* there, which holds its *identity*
+A bucket can have many clusters, each under its own id. Each has a cluster record there, which holds its *identity*
 (namespace and name) and its *access state* (ACLs, quotas and users). `choose_source` takes the first of these that
 applies:
 

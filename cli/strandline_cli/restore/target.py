@@ -1,16 +1,16 @@
 """Reads the topics of the old cluster (the *source*) from its bucket, in the state that the user wants to restore.
 
 Brokers upload each partition on its own schedule, so the newest uploads end at different times. They may include one
-half of a transaction and lack the other. Brokers can therefore also store *restore points*. A point is a set of end
-offsets at which every transaction is whole. The *recovery target* is the user's choice between the two:
+half of a transaction and lack the other. Brokers can therefore also store restore points. The *recovery target* is the
+user's choice between the two:
 
 | recovery target | restores | drawback |
 |---|---|---|
 | `Newest` | everything that was uploaded | A transaction may be split. |
 | `Point` | the records up to the last restore point | The uploads after the point are left behind. |
 
-A *flush* uploads everything on request. If the source's last upload was a flush with stopped applications, the newest
-objects are consistent, and both targets restore them.
+If the source's last upload was a flush with stopped applications, the newest objects are consistent, and both targets
+restore them.
 
 `read_source` is the entry point. It also compares the bucket with the source's *inventories*, which list the objects
 that must exist, so that a lost object does not go unnoticed. Design 7.8 has the background.

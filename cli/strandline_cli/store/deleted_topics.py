@@ -1,6 +1,6 @@
 """Finds the deleted topics of `strandline dev` that can still be undeleted.
 
-A deleted topic keeps its records for a grace period, after which they are *purged*. Kafka's protocol does not show such
+A deleted topic keeps its records for a grace period, after which they are purged. Kafka's protocol does not show such
 a topic, so this module reads the cluster's store. Commands use the result to tell the user how to get a topic back, and
 to warn that a new topic of the same name would prevent that.
 """

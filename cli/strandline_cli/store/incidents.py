@@ -1,7 +1,7 @@
 """Finds the incidents in a status that wait for a user's decision, for `strandline recover`.
 
-An *incident* is a recovery that the cluster cannot finish by itself. The user must either accept the remaining
-differences, or choose the broker whose history the recovery follows.
+If the cluster cannot finish a recovery by itself, the user must either accept the remaining differences, or choose the
+broker whose history the recovery follows.
 
 The user decides by setting an annotation of the Cluster. The status has no field that says which annotation is
 expected, but its messages contain the text `ANNOTATION=NAME`, which this module extracts.

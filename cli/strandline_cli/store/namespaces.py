@@ -3,8 +3,7 @@
 The Cluster's own namespace is `default`. Every other namespace has a store of its own, which brokers never open, and a
 Namespace object in the Cluster's store for its labels. A Cluster without tenants ignores `metadata.namespace`.
 
-A *tenant* is a namespace that the Cluster's `spec.tenants` allows to declare Topics and Users. Any other namespace that
-declares them is an *outsider*.
+A namespace that declares Topics or Users without being a tenant is an *outsider*.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Formats stored topics, brokers and partitions for `topics`, `status` and the live table. This module does no I/O.
 
-A *slice* is a PartitionSet, which holds the state of consecutive partitions of one topic. A *status* is the `status`
-field of a stored object, with Kubernetes' conditions.
+A *status* is the `status` field of a stored object, with Kubernetes' conditions.
 """
 
 from __future__ import annotations

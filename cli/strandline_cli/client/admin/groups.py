@@ -314,10 +314,9 @@ def _without_copier_offsets(
 ) -> dict[str, Offsets]:
     """Return each group's positions without those that only store the progress of a mirror.
 
-    A mirrored topic is a copy of a topic in another cluster. The process that copies the records, the *copier*, stores
-    its progress as the committed offsets of groups with reserved names, such as `orders.mirror`. These offsets stop
-    moving once the topic is promoted to accept producers, so their lag would grow forever although no consumer is
-    behind.
+    A mirrored topic is a copy of a topic in another cluster. The copier stores its progress as the committed offsets of
+    groups with reserved names, such as `orders.mirror`. These offsets stop moving once the topic is promoted to accept
+    producers, so their lag would grow forever although no consumer is behind.
     """
     # An application may use a reserved name too. The offsets of a group in a topic are therefore a copier's only if the
     # name matches, the group has no members, and the topic is mirrored. The last test needs a request, so the first two
