@@ -41,6 +41,8 @@ _SAMPLE_LINES: Final = 30
 _SAMPLE_CHARACTERS: Final = 1 << 20
 _NUMBER: Final = re.compile(r"[-+]?\d[\d.,]*")
 _YEAR: Final = re.compile(r"(19|20)\d\d")
+_UNIT: Final = re.compile(r"[$€£¥%]|°[CF]|kg|[kcm]m|ms|EUR|USD|GBP|\([^\d]+\)|\[[^\d]+\]")
+_TOTAL: Final = re.compile(r"((grand )?totals?|sum):?", re.IGNORECASE)
 _JSON_START: Final = re.compile(r'\s*(\[\s*[\[{"]|\{\s*")')
 
 
@@ -154,8 +156,11 @@ def _sample_rows(sample: Sequence[str], delimiter: str) -> list[_Row]:
 
 def _is_spaced(sample: Sequence[str], delimiter: str) -> bool:
     """Return whether the file was typed with a space after each delimiter, as in `id, item`."""
-    lines = [line for line in sample if delimiter in line][:2]
-    return bool(lines) and all(line.count(delimiter) == line.count(f"{delimiter} ") for line in lines)
+    for line in sample:
+        unquoted = re.sub(r'"[^"]*"', "", line)
+        if delimiter in unquoted:
+            return unquoted.count(delimiter) == unquoted.count(f"{delimiter} ")
+    return False
 
 
 def _detect_delimiter(sample: Sequence[str]) -> str:
@@ -200,11 +205,17 @@ def _find_header(rows: Sequence[_Row]) -> int:
 def _records(header: _Row, rows: Iterable[_Row]) -> Iterator[tuple[int, bytes]]:
     names = _column_names(header)
     note(f"row {header.number} names the fields: {', '.join(filter(None, names))[:200]}")
+    last_row = None
     for row in rows:
+        if last_row is None and all(_UNIT.fullmatch(cell) for cell in row.names if cell):
+            warn(f"row {row.number} looks like a row of units, but is sent like any other row")
+        last_row = row
         if len(names) > 1 and row.cells == header.cells:
             warn(f"row {row.number} is skipped, because it repeats the header")
         else:
             yield row.number, exact_json.dumps(_fields(row, names, header.number))
+    if last_row is not None and any(map(_TOTAL.fullmatch, last_row.names)):
+        warn(f"row {last_row.number} looks like a row of totals, but was sent like any other row")
 
 
 def _column_names(header: _Row) -> list[str]:

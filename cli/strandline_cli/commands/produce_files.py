@@ -88,7 +88,11 @@ def open_text(stream: Any, encoding: str | None) -> Iterator[TextIO]:
 
 def check_decoded(text: str, row_number: int) -> None:
     """Raise InputError if a part of the text from `open_text` could not be decoded."""
-    if _UNDECODABLE in text or "\0" in text:
+    if "\0" in text:
+        raise InputError(
+            "has a NUL character; remove it, or name the file's --encoding, such as utf-16-le", row_number
+        )
+    if _UNDECODABLE in text:
         raise InputError(
             "has a byte that is not text in the expected encoding; save the file as UTF-8, or name its encoding, "
             "as in --encoding cp1252",

@@ -52,6 +52,7 @@ def test_a_spreadsheets_file_gives_the_clean_records(text, encoding):
         ("a;b\n1,5;2,5\n3,5;4,5\n", [{"a": "1,5", "b": "2,5"}, {"a": "3,5", "b": "4,5"}]),
         ("name\n Ada\nname\n", [{"name": " Ada"}, {"name": "name"}]),
         ("city,2026\nOslo, 3\n", [{"city": "Oslo", "2026": " 3"}]),
+        ('a, b, c\n1,"x,y", 2\n', [{"a": "1", "b": "x,y", "c": "2"}]),
         ("a,b\n", []),
         ("", []),
     ],
@@ -149,6 +150,13 @@ def test_without_a_format_lines_are_sent_and_a_document_causes_a_warning(text, a
     warnings = capsys.readouterr().err
     assert advice in warnings
     assert warnings.count("warning") == bool(advice)
+
+
+def test_rows_of_units_and_totals_cause_warnings(capsys):
+    assert len(records("item,price\n,$\nhat,5\nTotal,5\n", "csv")) == 3
+    warnings = capsys.readouterr().err
+    assert "row 2 looks like a row of units" in warnings
+    assert "row 4 looks like a row of totals" in warnings
 
 
 def test_an_object_that_wraps_the_rows_causes_a_warning(capsys):
