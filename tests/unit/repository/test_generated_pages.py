@@ -5,6 +5,7 @@ from dataclasses import fields
 from pathlib import Path
 
 import pytest
+from docs.generators import commands
 from docs.generators.compatibility import Handler, compatibility_page, differences_page, read_handlers
 from docs.generators.markdown import ROOT
 from docs.generators.monitoring import metrics_page
@@ -97,3 +98,14 @@ def test_every_metric_that_the_manual_mentions_exists() -> None:
         name for page in ROOT.glob("docs/**/*.md") for name in metric.findall(page.read_text("utf-8"))
     }
     assert mentioned - packages - set(metric.findall(metrics_page())) == set()
+
+
+def test_the_command_reference_describes_a_shared_option_once() -> None:
+    pages = commands.pages()
+    assert [name for name, text in pages.items() if "Kafka client setting, such as" in text] == [
+        "commands/README.md"
+    ]
+    acls = pages["commands/acls.md"]
+    assert acls.count("Principal of a Deny rule") == 1
+    assert acls.count("`--deny-principal`") == acls.count("`--property`") == 3
+    assert "Show the matching ACLs, and delete nothing." in acls, "this --dry-run differs from the common one"
