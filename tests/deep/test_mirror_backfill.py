@@ -15,7 +15,8 @@ from tests.harness.trio import TOPIC, ask, states, trio
 
 from strandline_broker.server import disk_health, disk_space
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, records
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.mirror import records
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import Reason
 
@@ -84,7 +85,7 @@ def test_a_tenants_limit_is_reported_and_holds_back_no_other_change(tmp_path):
             await both.copied(1)
 
             larger = {"max.message.bytes": "2000000"}
-            await source.retry(lambda client: calls.alter_settings(client, ORDERS, larger))
+            await source.retry(lambda client: alter_settings(client, ORDERS, larger))
             more = {"topics": [{"name": ORDERS, "count": 2, "assignments": None}], "timeout": 20_000}
             await source.ask(ApiKey.CREATE_PARTITIONS, 3, more)
             await eventually(lambda: source.produce(ORDERS, b"b", partition=1), lambda code: not code)

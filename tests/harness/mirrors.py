@@ -10,18 +10,22 @@ from types import SimpleNamespace
 
 from tests.harness import in_process, raw_client
 from tests.harness.machines import SimulatedMachines
+from tests.harness.trio import trio
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.kafka.connections import Connections
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.requests.configs import alter_settings, describe_settings
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets, fetch_offsets
+from strandline_cli.kafka.requests.offsets import EARLIEST, LATEST, list_offset
+from strandline_cli.kafka.requests.topics import create_topic
+from strandline_cli.mirror.clusters import connect
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.errors import RequestError, Side, problem_of
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.plan import Plan, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import MirrorStatus
@@ -52,12 +56,12 @@ class _Machines(SimulatedMachines):
 class Site:
     """One cluster, with a client whose requests are retried while they fail temporarily."""
 
-    def __init__(self, machines, directory):
-        self.name = machines.name
-        self.made = in_process.Cluster(machines, directory / machines.name)
-        self.endpoint = Endpoint(f"{self.name}:{PORT}")
+    def __init__(self, made, hosts):
+        self.made, machines = made, made.machines
+        self.name = hosts[0]
+        self.endpoint = Endpoint(",".join(f"{host}:{PORT}" for host in hosts))
         seams = machines.network.of("test"), machines.clock, random.Random(0)
-        self.client = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: self.endpoint, *seams))
+        self.client = connect(Side.TARGET, lambda: self.endpoint, *seams)
         self.broker = None
 
     async def start(self, **keys):
@@ -80,27 +84,32 @@ class Site:
                         raise
                 await asyncio.sleep(0.2)
 
-    async def ask(self, key, version, body):
-        client = await self.made.connect(self.broker)
+    async def leader_of(self, name, partitions=1):
+        """Wait until a topic has leaders, and return the broker that leads its first partition."""
+        await in_process.leads(self.broker, name, partitions)
+        return self.broker
+
+    async def ask(self, key, version, body, broker=None):
+        client = await self.made.connect(broker or self.broker)
         try:
             return await client.ask(key, version, body)
         finally:
             await client.close()
 
     async def create(self, name, partitions=1, settings=None):
-        await self.retry(lambda client: calls.create_topic(client, name, partitions, settings or {}))
-        await in_process.leads(self.broker, name, partitions)
+        await self.retry(lambda client: create_topic(client, name, partitions, settings or {}))
+        await self.leader_of(name, partitions)
 
     async def delete(self, name):
         response = await self.ask(ApiKey.DELETE_TOPICS, 5, {"topic_names": [name], "timeout": 20_000})
         assert response.responses[0].error_code == ErrorCode.NONE
 
     async def settings(self, name):
-        found = (await self.retry(lambda client: calls.describe_settings(client, [name])))[name]
+        found = (await self.retry(lambda client: describe_settings(client, [name])))[name]
         return {key: setting.value for key, setting in found.items()}
 
     async def alter(self, name, settings):
-        await self.retry(lambda client: calls.alter_settings(client, name, settings))
+        await self.retry(lambda client: alter_settings(client, name, settings))
 
     async def produce(self, name, *values, partition=0, key=None):
         """Write one batch, and return the error code."""
@@ -139,14 +148,14 @@ class Site:
 
         return end
 
-    async def offset(self, name, which=calls.LATEST, partition=0, *, committed=False):
+    async def offset(self, name, which=LATEST, partition=0, *, committed=False):
         return await self.retry(
-            lambda client: calls.list_offset(client, (name, partition), which, committed=committed)
+            lambda client: list_offset(client, (name, partition), which, committed=committed)
         )
 
     async def read(self, name, partition=0):
         """Return all records, including aborted ones and markers."""
-        start = await self.offset(name, calls.EARLIEST, partition)
+        start = await self.offset(name, EARLIEST, partition)
         row = raw_client.row(
             await self.ask(ApiKey.FETCH, raw_client.FETCH_V, raw_client.fetch(name, {partition: start}))
         )
@@ -160,12 +169,46 @@ class Site:
         assert response.topics[0].partitions[0].error_code == ErrorCode.NONE
 
     async def commit(self, group, name, offset, metadata=""):
-        offsets = {(name, 0): calls.Committed(offset, metadata)}
-        await self.retry(lambda client: calls.commit_offsets(client, group, offsets))
+        offsets = {(name, 0): Committed(offset, metadata)}
+        await self.retry(lambda client: commit_offsets(client, group, offsets))
 
     async def committed(self, group):
-        found = await self.retry(lambda client: calls.fetch_offsets(client, group))
+        found = await self.retry(lambda client: fetch_offsets(client, group))
         return {key: entry.offset for key, entry in found.items()}
+
+
+class ReplicatedSite(Site):
+    """Three brokers, for topics with one partition."""
+
+    def __init__(self, three):
+        super().__init__(three.made, [three.made.machines.host(broker_id) for broker_id in three.brokers])
+        self._three = three
+
+    async def leader_of(self, name, partitions=1):
+        async def leaders():
+            replicas = {broker: broker.replicas.find(name, 0) for broker in self._three.brokers.values()}
+            return [broker for broker, replica in replicas.items() if replica and replica.is_leader]
+
+        return (await in_process.eventually(leaders, bool))[0]
+
+    async def restart_each_broker(self):
+        """Move every leader and every coordinator at least once. The brokers then listen at `endpoint`."""
+        for broker_id in sorted(self._three.brokers):
+            host = self.made.machines.host(broker_id)
+            await self._three.stop(broker_id)
+            self.broker = await self._three.start(
+                broker_id, listeners=f"PLAINTEXT://{host}:{PORT},INTERNAL://{host}:0"
+            )
+            await asyncio.sleep(2)
+
+
+@contextlib.asynccontextmanager
+async def replicated_site(directory) -> AsyncIterator[ReplicatedSite]:
+    async with trio(directory) as three:
+        made = ReplicatedSite(three)
+        await made.restart_each_broker()
+        with contextlib.closing(made.client.connections):
+            yield made
 
 
 def site_of(made, *brokers):
@@ -246,7 +289,8 @@ class Pair:
 @contextlib.asynccontextmanager
 async def site(directory, name, network=None, config=None, bucket=None, **keys) -> AsyncIterator[Site]:
     """Yield a running cluster."""
-    made = Site(_Machines(asyncio.get_running_loop(), name, network), directory)
+    machines = _Machines(asyncio.get_running_loop(), name, network)
+    made = Site(in_process.Cluster(machines, directory / name), [name])
     made.made.bucket = bucket
     await made.made.start_controller(1, _INTERNAL | (config or {}))
     await made.start(**keys)

@@ -14,6 +14,8 @@ RULES = (
     source_rules.banned_words,
     source_rules.private_members,
     source_rules.tls_contexts,
+    source_rules.repeated_requests,
+    source_rules.admin_calls_in_commands,
     source_rules.unused_modules,
     source_rules.import_cycles,
     tier_rules.imported_test_modules,

@@ -22,6 +22,10 @@ _FILES_THAT_BUILD_TLS_CLIENTS = (
     "authentication/peer_tls.py",
     "strandline_tiered/stores/s3_client.py",
 )
+_SENT_API = re.compile(r"\.send\w*\(\s*(?:\w+,\s*)?(ApiKey\.\w+)")
+_LIBRDKAFKA_ADMIN_CALL = re.compile(
+    r"\brequest_timeout=|\badmin(?:\(\))?\.(?:list|describe|create|delete|alter|incremental|elect)_\w+\("
+)
 _FILES_THAT_LIST_BANNED_WORDS = ("tests/lint/source_rules.py", "tests/unit/repository/test_lint.py")
 
 
@@ -58,6 +62,27 @@ def tls_contexts(repository: Repository) -> Iterator[Finding]:
             for match in re.finditer(r"create_default_context|PROTOCOL_TLS_CLIENT", file.text):
                 yield Finding(
                     file.path, file.line_at(match.start()), "use strandline_cluster.tls.client_context"
+                )
+
+
+def repeated_requests(repository: Repository) -> Iterator[Finding]:
+    """One module of the command line builds each Kafka request, so that a fix reaches every feature."""
+    senders: dict[str, str] = {}
+    for file in repository.sources:
+        if file.path.startswith("cli/"):
+            for match in _SENT_API.finditer(file.text):
+                sender = senders.setdefault(match[1], file.path)
+                if sender != file.path:
+                    message = f"{sender} also sends {match[1]}; share one function in kafka/requests"
+                    yield Finding(file.path, file.line_at(match.start()), message)
+
+
+def admin_calls_in_commands(repository: Repository) -> Iterator[Finding]:
+    for file in repository.sources:
+        if file.path.startswith("cli/strandline_cli/commands/"):
+            for match in _LIBRDKAFKA_ADMIN_CALL.finditer(file.text):
+                yield Finding(
+                    file.path, file.line_at(match.start()), "move this call of librdkafka to client/"
                 )
 
 

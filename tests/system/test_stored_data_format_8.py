@@ -48,8 +48,8 @@ from strandline_broker.replica.replacements import Replacements
 from strandline_broker.rollback import lost_write_back
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_records
-from strandline_cli.mirror import calls
 from strandline_cli.mirror.resource_report import recorded_promotions
+from strandline_cli.requeue import progress
 from strandline_cli.requeue.letters import parse_letter
 from strandline_cli.store.deleted_cluster import read_deleted_cluster
 from strandline_cli.store.dev_defaults import dev_defaults
@@ -173,7 +173,7 @@ def test_a_letter_is_requeued_again_only_if_its_epoch_was_truncated(play, monkey
         endpoint = await endpoint_of(cluster)
         await requeue_jobs(cluster.made, endpoint, "workers")
         assert cluster.partition(0).high_watermark == 6
-        monkeypatch.setattr(calls, "read_epoch_end", truncated)
+        monkeypatch.setattr(progress, "read_epoch_end", truncated)
         await requeue_jobs(cluster.made, endpoint, "workers")
         assert cluster.partition(0).high_watermark == 7
 

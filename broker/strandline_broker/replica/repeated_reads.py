@@ -93,15 +93,15 @@ class RepeatedReads:
         if log.failed:
             return
 
-        def locate() -> tuple[ReadableFile, int, int, int]:
+        def locate() -> tuple[ReadableFile, int, int, range]:
             segment = log.segments[log.segment_of(offset)]
             position = segment.position_of(offset)
             segment.require_cached(position, 0)
-            return segment.file, position, segment.size, segment.next_offset
+            return segment.file, position, segment.size, range(segment.base_offset, segment.next_offset)
 
         try:
-            file, start, end, end_offset = await log.when_cached(locate)
-            await self._loop.run_in_executor(self._executor, _verify, file, start, end, end_offset)
+            file, start, end, offsets = await log.when_cached(locate)
+            await self._loop.run_in_executor(self._executor, _verify, file, start, end, offsets)
         except (CorruptBatch, KafkaError, OSError) as error:
             logger.info("%s: a consumer keeps fetching offset %d: %s", log.directory, offset, error)
             if not log.failed:
@@ -109,14 +109,14 @@ class RepeatedReads:
         self._next_check_at = self._loop.time() + CHECK_INTERVAL_S
 
 
-def _verify(file: ReadableFile, start: int, end: int, end_offset: int) -> None:
+def _verify(file: ReadableFile, start: int, end: int, offsets: range) -> None:
     """Verify the first batches between two positions. Blocks. Raises CorruptBatch, OSError.
 
-    The checksums do not cover the offsets, which must rise and stay below the segment's `end_offset`.
+    The checksums do not cover the offsets, which must rise and stay within the segment's `offsets`.
     """
-    next_offset = 0
+    next_offset = offsets.start
     for position, header in sharing_gil(iter_verified(file, start, end)):
-        if header.base_offset < next_offset or header.next_offset > end_offset:
+        if header.base_offset < next_offset or header.next_offset > offsets.stop:
             raise CorruptBatch(file.path, position, f"offset {header.base_offset} is out of order")
         next_offset = header.next_offset
         if position >= start + _CHECKED_BYTES:

@@ -15,7 +15,6 @@ letters and writes the jobs.
 from __future__ import annotations
 
 import contextlib
-import random
 import shlex
 from typing import TYPE_CHECKING, Any, Final
 
@@ -160,10 +159,8 @@ def _run_requeue(request: Request, target: Target, report: Report) -> str | None
     import asyncio
 
     from strandline_broker.seams.clock import SystemClock
-    from strandline_broker.seams.local_network import LocalNetwork
-    from strandline_cli.kafka.connections import Connections
+    from strandline_cli.kafka.connections import open_connections
     from strandline_cli.kafka.endpoint import Endpoint
-    from strandline_cli.reading.protocol_source import SIDE
     from strandline_cli.requeue import run
 
     endpoint = Endpoint(target.addresses, target.settings)
@@ -177,7 +174,7 @@ def _run_requeue(request: Request, target: Target, report: Report) -> str | None
             await asyncio.sleep(_PROGRESS_INTERVAL_S)
 
     async def connect_and_run() -> None:
-        connections = Connections(SIDE, lambda: endpoint, LocalNetwork(), clock, random.SystemRandom())
+        connections = open_connections(lambda: endpoint)
         display = asyncio.create_task(show_progress())
         try:
             with contextlib.closing(connections):

@@ -38,9 +38,10 @@ from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
 from strandline_cli.kafka.endpoint import Endpoint
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.mirror import report, rules
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.errors import RequestError, problem_of
+from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.state import Topic

@@ -4,7 +4,8 @@
                      ├─▶ rows ──▶ reader ──▶ parquet
     bucket_source ───┘
 
-A *source* yields raw batches with their aborted transactions (`model`). `rows` turns them into columns of bytes, and
+A *source* yields raw batches with their aborted transactions (`reading.source`).
+`rows` turns them into columns of bytes, and
 `reader` decodes those. `ranges` fixes the offsets to read. Call `extra.require_arrow` before importing a module that needs
 pyarrow.
 """

@@ -2,7 +2,7 @@
 
 Opening a connection is slow, because it takes up to four steps: TCP, the TLS handshake, an ApiVersions request that
 tells which versions the broker supports, and SASL authentication. `Connections` therefore keeps idle connections in a
-pool, and lends each to one request at a time. `Router` uses the pool like this:
+pool, and lends each to one request at a time. `Cluster` uses the pool like this:
 
     async with connections.use(address, timeout_s) as connection:
         response = await connection.peer.request(api, version, body)
@@ -30,7 +30,8 @@ from typing import Final, NamedTuple
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.net.peers import PeerError, SocketPeerConnection
 from strandline_broker.net.tls import TlsScratch, TlsStream
-from strandline_broker.seams.clock import Clock
+from strandline_broker.seams.clock import Clock, SystemClock
+from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.network import Network, Stream
 from strandline_broker.security.scram import ScramClient, ScramRejected, derive_client_keys
 from strandline_broker.security.users import ScramMechanism
@@ -113,11 +114,11 @@ class Connections:
         default_client_id: str = "strandline",
     ) -> None:
         self._default_client_id = default_client_id
-        self._side = side
+        self.side = side
         self._read_endpoint = endpoint
         self._network = network
         self._clock = clock
-        self._rng = rng
+        self.rng = rng
         self._tls_scratch: TlsScratch | None = None
         """The buffers that all TLS connections of the pool share. They are allocated for the first such connection."""
         self._settings: _LoadedSettings | None = None
@@ -149,7 +150,7 @@ class Connections:
         # connections.
         previous = self._failures.get(address)
         if previous is not None and self._clock.monotonic() < previous.failed_at + _RECONNECT_BACKOFF_S:
-            raise RequestError(self._side, str(previous.error), previous.error.code)
+            raise RequestError(self.side, str(previous.error), previous.error.code)
         connection = self._take_idle(address)
         try:
             if connection is None:
@@ -162,7 +163,7 @@ class Connections:
             if connection is not None:
                 connection.peer.close()
             failure = RequestError(
-                self._side, _describe_failure(address, error, is_connected=connection is not None)
+                self.side, _describe_failure(address, error, is_connected=connection is not None)
             )
             self._failures[address] = _Failure(self._clock.monotonic(), failure)
             raise failure from None
@@ -229,7 +230,7 @@ class Connections:
             client_id = endpoint.settings.get("client.id", self._default_client_id)
             self._settings = _LoadedSettings(endpoint.addresses(), client_id, loaded_security, now)
         except CommandError as error:
-            raise RequestError(self._side, error.message) from None
+            raise RequestError(self.side, error.message) from None
         self.user = loaded_security.login.user if isinstance(loaded_security.login, PasswordLogin) else None
         return self._settings
 
@@ -251,7 +252,7 @@ class Connections:
             )
             body = await peer.request(ApiKey.API_VERSIONS, 0, b"")
             response = cold.decode_response_body(ApiKey.API_VERSIONS, 0, body)
-            check(self._side, response)
+            check(self.side, response)
             versions = {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
             connection = Connection(peer, versions)
             if settings.security.login is not None:
@@ -298,7 +299,7 @@ class Connections:
             message = (
                 f"sasl.mechanism is {mechanism}, but the listener offers {', '.join(offered) or 'no SASL'}"
             )
-            raise RequestError(self._side, message, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
+            raise RequestError(self.side, message, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
         if isinstance(login, TokenLogin):
             return await self._log_in_with_token(connection, login)
         return await self._log_in_with_password(connection, login)
@@ -320,14 +321,14 @@ class Connections:
         user, password = login.user, login.password
         if not user or not password or mechanism not in ("PLAIN", *ScramMechanism):
             message = "set sasl.mechanism to PLAIN or SCRAM-SHA-256 or -512, with a user name and a password"
-            raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
+            raise RequestError(self.side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
         if mechanism == "PLAIN":
             response = await self._send_sasl_token(connection, f"\0{user}\0{password}".encode())
             return response.session_lifetime_ms
         # SCRAM takes two round trips. The broker first sends the salt, and the client then proves that it knows the
         # password. The broker's last message proves in return that the broker has the user's credential.
         scram = ScramMechanism(mechanism)
-        client = ScramClient(scram, user, self._rng)
+        client = ScramClient(scram, user, self.rng)
         challenge = await self._send_sasl_token(connection, client.first())
         salt, iterations = client.challenged(challenge.token, any_salt=True)
         keys = derive_client_keys(scram, password, salt, iterations)
@@ -344,7 +345,7 @@ class Connections:
         response = cold.decode_response_body(api, version, await connection.peer.request(api, version, body))
         if response.error_code:
             message = response.error_message or "authentication failed"
-            raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
+            raise RequestError(self.side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
         lifetime = getattr(response, "session_lifetime", timedelta())
         return sasl.AuthenticateResponse(0, None, response.auth_bytes, lifetime // timedelta(milliseconds=1))
 
@@ -362,3 +363,8 @@ def _describe_failure(address: Address, error: Exception, *, is_connected: bool)
     if isinstance(error, OSError) and (error.errno or 0) > 0:
         return f"{name}: {os.strerror(error.errno or 0)}"
     return f"{name}: {error}"
+
+
+def open_connections(endpoint: Callable[[], Endpoint]) -> Connections:
+    """Return a pool on the real network and clock, for a caller that uses only one cluster."""
+    return Connections("cluster", endpoint, LocalNetwork(), SystemClock(), random.SystemRandom())

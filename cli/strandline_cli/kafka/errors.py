@@ -1,17 +1,17 @@
-"""The one exception that Strandline's own Kafka client raises, and the functions that create it from a response.
+"""The errors of Strandline's own Kafka client.
 
 A request can fail without a response, for example by a timeout, or a broker can respond with an error code. Both become
-a `RequestError` with a Kafka error code, so a caller decides in one way whether to retry: it looks the code up in
-`TEMPORARY_ERRORS`.
+a `RequestError` with a Kafka error code, so a caller decides in one way whether to retry.
 
 A mirror uses two clusters at once, and must report which of them failed. Each error therefore has a *side*, which is
 the caller's name for the cluster, such as `source` or `target`.
 """
 
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from strandline_broker.errors import ErrorCode
 
+T = TypeVar("T")
 _MAX_MESSAGE_CHARACTERS: Final = 500
 """A message can include text of any length from a broker, so it is cut off after this many characters."""
 TEMPORARY_ERRORS: Final = frozenset(
@@ -55,21 +55,31 @@ class RequestError(Exception):
         self.code = code
 
 
-def error_of(side: str, row: Any) -> RequestError:
-    """Return the exception for an error code in a response.
+class ResponseError(RequestError):
+    """A response has an error code. The message is the name of the code, followed by the broker's explanation.
 
-    `row` is the whole response, or its entry for one topic, partition or group. The message is the name of the code,
-    followed by the broker's explanation if there is one.
+    `row` is the whole response, or its entry for one topic, partition or group, which `subject` may name.
     """
-    code = ErrorCode(row.error_code)
-    message = (getattr(row, "error_message", None) or "").rstrip(".")
-    if message.startswith("Request Request("):
-        # When Kafka denies a request, its message is a dump of the whole request, which does not help the user.
-        message = ""
-    return RequestError(side, f"{code.name} ({message})" if message else code.name, code)
+
+    def __init__(self, side: str, row: Any, subject: str = "") -> None:
+        code = ErrorCode(row.error_code)
+        explanation = (getattr(row, "error_message", None) or "").rstrip(".")
+        if explanation.startswith("Request Request("):
+            # When Kafka denies a request, its message is a dump of the whole request, which does not help the user.
+            explanation = ""
+        super().__init__(side, f"{code.name} ({explanation})" if explanation else code.name, code)
+        self.explanation = explanation
+        self.subject = subject
 
 
-def check(side: str, row: Any) -> None:
-    """Raise RequestError if a response, or a part of one, has an error code."""
+def check(side: str, row: Any, subject: str = "") -> None:
+    """Raise ResponseError if a response, or a part of one, has an error code."""
     if row.error_code:
-        raise error_of(side, row)
+        raise ResponseError(side, row, subject)
+
+
+def result_of(result: T | RequestError) -> T:
+    """Return the result for one partition, topic or group, or raise its error."""
+    if isinstance(result, RequestError):
+        raise result
+    return result

@@ -1,5 +1,6 @@
 """The values that requests return and that pure code also uses. Importing this module does not load the client."""
 
+from enum import IntEnum
 from typing import NamedTuple
 
 Key = tuple[str, int]
@@ -34,3 +35,23 @@ class Setting(NamedTuple):
     value: str
     is_explicit: bool
     """Whether the topic sets it, as opposed to a default."""
+
+
+class KeyType(IntEnum):
+    """The kinds of coordinators, numbered as in FindCoordinator."""
+
+    GROUP = 0
+    TRANSACTION = 1
+
+
+class FetchPosition(NamedTuple):
+    """The offset from which to fetch a partition.
+
+    The leader rejects the fetch if the topic id or the leader epoch is not its own. The caller thereby notices that the
+    topic was created again, or that the leader has changed.
+    """
+
+    key: Key
+    topic_id: bytes
+    leader_epoch: int
+    offset: int

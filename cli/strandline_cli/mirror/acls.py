@@ -16,68 +16,23 @@ grant the access after the declaration is removed.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.requests.access import create_acls, delete_rules, describe_acls
+from strandline_cli.mirror import rules
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Topic, logger
 from strandline_cli.mirror.status import Problem, Reason
-from strandline_cluster.acl import (
-    ANY,
-    AclRule,
-    Operation,
-    PatternType,
-    Permission,
-    ResourceType,
-    normal_host,
-)
+from strandline_cluster.acl import AclRule, Permission, ResourceType
 from strandline_cluster.mirroring import ACLS_OF_CLIENTS, ACLS_OF_USERS
 
 AUTHORIZATION_DISABLED: Final = Problem(
     Reason.AUTHORIZATION_DISABLED,
     "the source has ACLs, but the target allows everything; set spec.authorization of the Cluster",
 )
-_MATCH_ALL_FILTER: Final = {
-    "resource_type_filter": ANY,
-    "resource_name_filter": None,
-    "pattern_type_filter": ANY,
-    "principal_filter": None,
-    "host_filter": None,
-    "operation": ANY,
-    "permission_type": ANY,
-}
-
-
-async def describe_acls(cluster: Cluster, principal: str | None = None) -> set[AclRule] | None:
-    """Return the ACLs that match a principal filter, or None if the cluster has no authorization. Raises RequestError."""
-    response = await cluster.send(ApiKey.DESCRIBE_ACLS, _MATCH_ALL_FILTER | {"principal_filter": principal})
-    if response.error_code == ErrorCode.SECURITY_DISABLED:
-        return None
-    check(cluster.side, response)
-    try:
-        return {
-            AclRule(
-                ResourceType(resource.resource_type),
-                resource.resource_name,
-                entry.principal,
-                Operation(entry.operation),
-                Permission(entry.permission_type),
-                PatternType(resource.pattern_type),
-                normal_host(entry.host),
-            )
-            for resource in response.resources
-            # Other products have resource types of their own, which no mirror selects.
-            if resource.resource_type in list(ResourceType)
-            for entry in resource.acls
-        }
-    except ValueError as error:
-        raise RequestError(
-            cluster.side, f"an ACL is unreadable: {error}", ErrorCode.INVALID_REQUEST
-        ) from None
 
 
 class BothAcls(NamedTuple):
@@ -279,51 +234,18 @@ class Acls:
     async def _create(self, new_rules: list[AclRule]) -> None:
         if not new_rules:
             return
-        creations = [
-            {
-                "resource_type": rule.resource_type,
-                "resource_name": rule.resource_name,
-                "resource_pattern_type": rule.pattern_type,
-                "principal": rule.principal,
-                "host": rule.host,
-                "operation": rule.operation,
-                "permission_type": rule.permission,
-            }
-            for rule in sorted(new_rules)
-        ]
-        response = await self._send(ApiKey.CREATE_ACLS, {"creations": creations})
-        for result in response.results:
-            check(Side.TARGET, result)
+        await create_acls(self._mirror.target, sorted(new_rules))
         logger.info("created %d ACLs", len(new_rules))
 
     async def _delete(self, deleted: list[AclRule], why: str) -> set[AclRule]:
         """Delete rules of Kafka clients, and return those that still apply because a User declares them."""
-        kept: set[AclRule] = set()
         if not deleted:
-            return kept
+            return set()
         deleted.sort()
-        filters = [
-            {
-                "resource_type_filter": rule.resource_type,
-                "resource_name_filter": rule.resource_name,
-                "pattern_type_filter": rule.pattern_type,
-                "principal_filter": rule.principal,
-                "host_filter": rule.host,
-                "operation": rule.operation,
-                "permission_type": rule.permission,
-            }
-            for rule in deleted
-        ]
-        response = await self._send(ApiKey.DELETE_ACLS, {"filters": filters})
-        for rule, result in zip(deleted, response.filter_results, strict=False):
-            check(Side.TARGET, result)
-            for match in result.matching_acls:
-                if match.error_code == ErrorCode.POLICY_VIOLATION:
-                    kept.add(rule)
-                else:
-                    check(Side.TARGET, match)
-                    logger.info("deleted the ACL %s, which %s", rule, why)
-        return kept
-
-    async def _send(self, api: ApiKey, body: dict[str, Any]) -> Any:
-        return await self._mirror.target.send(api, body, None, calls.ADMIN_TIMEOUT_S)
+        errors = await delete_rules(self._mirror.target, deleted)
+        for rule in deleted:
+            if rule not in errors:
+                logger.info("deleted the ACL %s, which %s", rule, why)
+            elif errors[rule].code is not ErrorCode.POLICY_VIOLATION:
+                raise errors[rule]
+        return set(errors)

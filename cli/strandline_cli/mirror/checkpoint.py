@@ -21,9 +21,6 @@ from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.validation.quantity import MAX_TIME_MS
 
-INCOMPLETE_MS: Final = -1
-"""The `complete_ms` of a partition whose source may have removed a tombstone before it was copied. Raising
-`delete.retention.ms` afterwards cannot bring the tombstone back, so this value replaces the real time."""
 _MAX_MESSAGE_CHARACTERS: Final = 400
 _MAX_NUMBER: Final = (1 << 63) - 1
 

@@ -18,10 +18,14 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from strandline_cli.kafka.cluster import for_each
+from strandline_cli.kafka.errors import RequestError, result_of
 from strandline_cli.kafka.model import Key
-from strandline_cli.mirror import calls, differences, older_sources, rules
+from strandline_cli.kafka.requests.configs import describe_settings
+from strandline_cli.kafka.requests.offsets import LATEST, list_extents, list_offsets, list_ranges
+from strandline_cli.mirror import differences, older_sources, rules
 from strandline_cli.mirror.acls import read_acls
-from strandline_cli.mirror.errors import RequestError, problem_of
+from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.groups import BothOffsets, Groups
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.spec import Selector
@@ -94,7 +98,7 @@ class _Comparison:
         if self._mirror.spec.acls:
             parts["ACLs"] = self._compare_acls
         if self._topics:
-            await calls.for_each(parts, lambda name: self._attempt(name, parts[name], timeout_s))
+            await for_each(parts, lambda name: self._attempt(name, parts[name], timeout_s))
         for texts in self._result.differences.values():
             texts[:] = sorted(set(texts))
         return self._result
@@ -154,20 +158,16 @@ class _Comparison:
     async def _compare_records(self) -> None:
         mirror, partitions = self._mirror, self._partitions
         if self._final and mirror.spec.copy is None:
-            await calls.for_each(partitions.values(), self._compare_history)
+            await for_each(partitions.values(), self._compare_history)
         # The target is read first, because a copier only moves it towards the source.
-        target_ranges = await calls.list_ranges(
-            mirror.target, [partition.key for partition in partitions.values()]
-        )
-        source_extents = await calls.list_extents(mirror.source, list(partitions))
+        target_ranges = await list_ranges(mirror.target, [partition.key for partition in partitions.values()])
+        source_extents = await list_extents(mirror.source, list(partitions))
         follows_deletions = "log start" in mirror.attempted and mirror.problem("log start") is None
 
         async def compare_log(partition: Partition) -> None:
             try:
-                source = calls.result_of(source_extents[partition.source_key])
-                logs = differences.Logs(
-                    source, calls.result_of(target_ranges[partition.key]), partition.state.cut
-                )
+                source = result_of(source_extents[partition.source_key])
+                logs = differences.Logs(source, result_of(target_ranges[partition.key]), partition.state.cut)
             except RequestError as error:
                 self._fail([partition.topic], "records", problem_of(error, partition.name))
                 return
@@ -178,7 +178,7 @@ class _Comparison:
                 message = f"{partition.name}: the records below offset {logs.purged.stop} are not deleted yet"
                 self._result.blockers.append(Problem(Reason.LAGGING, message))
 
-        await calls.for_each(partitions.values(), compare_log)
+        await for_each(partitions.values(), compare_log)
 
     async def _compare_history(self, partition: Partition) -> None:
         """Report a partition whose records may differ although its offsets are equal.
@@ -197,10 +197,8 @@ class _Comparison:
 
     async def _compare_settings(self) -> None:
         mirror = self._mirror
-        in_source = await calls.describe_settings(
-            mirror.source, [topic.source_name for topic in self._topics]
-        )
-        in_target = await calls.describe_settings(mirror.target, [topic.name for topic in self._topics])
+        in_source = await describe_settings(mirror.source, [topic.source_name for topic in self._topics])
+        in_target = await describe_settings(mirror.target, [topic.name for topic in self._topics])
         for topic in self._topics:
             source, target = in_source[topic.source_name], in_target[topic.name]
             if isinstance(source, RequestError):
@@ -223,7 +221,7 @@ class _Comparison:
         committed_keys = [
             key for key in self._partitions if any(key in offsets.in_source for offsets in groups.values())
         ]
-        ends = await calls.list_offsets(self._mirror.source, committed_keys, calls.LATEST)
+        ends = await list_offsets(self._mirror.source, committed_keys, LATEST)
         for key, end in ends.items():
             if isinstance(end, RequestError):
                 self._fail([self._partitions[key].topic], "groups", problem_of(end))

@@ -25,12 +25,13 @@ from typing import Final
 from strandline_broker.seams.clock import Clock, SystemClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.network import Network
-from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.cluster import Cluster, for_each
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.mirror import calls, comparison, offsets, progress
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.mirror import comparison, offsets, progress
 from strandline_cli.mirror.acls import Acls
-from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
-from strandline_cli.mirror.errors import RequestError, Side, problem_of
+from strandline_cli.mirror.clusters import connect
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.promotion import Promotions
 from strandline_cli.mirror.records import Records
@@ -79,8 +80,8 @@ class Copier:
         seams = network or LocalNetwork(), clock, rng or random.SystemRandom()
         self.mirror = Mirror(
             spec,
-            Cluster(Side.SOURCE, Connections(Side.SOURCE, source, *seams, CLIENT_ID)),
-            Cluster(Side.TARGET, Connections(Side.TARGET, target, *seams, CLIENT_ID), target_cluster_id),
+            connect(Side.SOURCE, source, *seams),
+            connect(Side.TARGET, target, *seams, target_cluster_id),
             clock,
         )
         self.topics = Topics(self.mirror)
@@ -167,7 +168,7 @@ class Copier:
         mirror = self.mirror
         await self._attempt("promotions", self.promotions.read_requests)
         partitions = [partition for topic in mirror.following() for partition in topic.existing]
-        await calls.for_each(partitions, lambda partition: resume(mirror, partition))
+        await for_each(partitions, lambda partition: resume(mirror, partition))
         if mirror.problem("source") is None:
             await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
             await self._attempt("acls", lambda: self.acls.copy(write=False))
@@ -262,14 +263,14 @@ class Copier:
             await asyncio.sleep(min(interval_s, _RETRY_S) if is_unavailable else interval_s)
 
     async def _survey_once(self, cluster: Cluster) -> None:
-        await self._attempt(cluster.side.value, lambda: self.topics.survey(cluster))
+        await self._attempt(cluster.side, lambda: self.topics.survey(cluster))
 
     async def _survey(self, cluster: Cluster) -> None:
         """Read a cluster's metadata regularly, and earlier if a request has failed or a step has marked it as stale."""
         while True:
             cluster.stale.clear()
             await self._survey_once(cluster)
-            has_failed = self.mirror.problem(cluster.side.value) is not None
+            has_failed = self.mirror.problem(cluster.side) is not None
             await asyncio.sleep(_RETRY_S if has_failed else _MIN_SURVEY_GAP_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0 if has_failed else _SURVEY_S):

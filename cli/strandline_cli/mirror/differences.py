@@ -14,9 +14,9 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from strandline_cli.kafka.model import Extent, Setting
+from strandline_cli.kafka.requests.groups import Committed
 from strandline_cli.mirror import rules
 from strandline_cli.mirror.acls import BothAcls
-from strandline_cli.mirror.calls import Committed
 from strandline_cli.reading import gaps
 from strandline_cli.reading.gaps import Cause
 from strandline_cluster.acl import NO_PRINCIPAL, AclRule

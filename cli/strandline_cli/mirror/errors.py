@@ -1,4 +1,4 @@
-"""The problem that a user sees for a failed request. The copier also imports the client's errors from here.
+"""The problem that a user sees for a failed request.
 
 A request of a mirror's copier fails with a `RequestError`, which has a Kafka error code and names the cluster. The
 mirror's status shows a `Problem` instead, whose reason tells the user what to do: fix the credentials or ACLs, wait for
@@ -11,10 +11,7 @@ from enum import StrEnum
 from typing import Final
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.kafka.errors import TEMPORARY_ERRORS
-from strandline_cli.kafka.errors import RequestError as RequestError
-from strandline_cli.kafka.errors import check as check
-from strandline_cli.kafka.errors import error_of as error_of
+from strandline_cli.kafka.errors import TEMPORARY_ERRORS, RequestError
 from strandline_cli.mirror.status import Problem, Reason
 
 _DENIED: Final = frozenset(

@@ -17,16 +17,20 @@ from typing import Final
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import mirrored
 from strandline_broker.log.config import LogConfig
+from strandline_cli.kafka.cluster import for_each
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.kafka.model import Key
-from strandline_cli.mirror import calls, older_sources, rules
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.kafka.requests.offsets import EARLIEST, LATEST, list_offset
+from strandline_cli.mirror import older_sources, rules
+from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.reading.fetch import Batches, Damaged, Failed, fetch_one
+from strandline_cli.reading.history import may_lack_tombstones
 
 _SAMPLE_BYTES: Final = 64 << 10
-_FETCH_WAIT_MS: Final = 1000
 # A first pass is assumed to run between these two rates, and the copier to pause for up to this long.
 _FAST_BYTES_PER_MS: Final = 200_000
 _SLOW_BYTES_PER_MS: Final = 10_000
@@ -55,15 +59,15 @@ async def stalls(mirror: Mirror, topics: Sequence[Topic], sizes: Mapping[Key, in
         if topic.partitions:
             partitions += topic.partitions
         elif topic.source is not None:
-            partitions += [Partition(topic, index) for index in sorted(topic.source.leaders)]
-    await calls.for_each(partitions, try_partition)
+            partitions += [mirror.new_partition(topic, index) for index in sorted(topic.source.leaders)]
+    await for_each(partitions, try_partition)
     return sorted(problems.values())
 
 
 def warnings(topic: Topic, sizes: Mapping[Key, int]) -> Iterator[str]:
     """Describe a stall that a slow first pass or a short pause would cause. All topics share the copier's throughput."""
     first_pass_ms = 0 if topic.target else sum(sizes.values()) // _SLOW_BYTES_PER_MS
-    is_at_risk = rules.may_lack_tombstones(0, first_pass_ms + _PAUSE_MS, topic.settings)
+    is_at_risk = may_lack_tombstones(0, first_pass_ms + _PAUSE_MS, topic.settings)
     if is_at_risk and not _outlasts_tombstones(topic, sizes):
         yield _short_retention(topic, "may")
 
@@ -77,7 +81,7 @@ def _outlasts_tombstones(topic: Topic, sizes: Mapping[Key, int]) -> bool:
     if largest_bytes <= FETCH_BYTES:
         return False
     first_pass_ms = largest_bytes // _FAST_BYTES_PER_MS
-    return rules.may_lack_tombstones(0, first_pass_ms, topic.settings)
+    return may_lack_tombstones(0, first_pass_ms, topic.settings)
 
 
 def _short_retention(topic: Topic, verb: str) -> str:
@@ -91,24 +95,22 @@ def _short_retention(topic: Topic, verb: str) -> str:
 async def _try_next_step(mirror: Mirror, partition: Partition) -> Problem | None:
     """Return the problem that the copier's next step would meet. Raises RequestError."""
     topic, source, key = partition.topic, mirror.source, partition.source_key
-    assert topic.source is not None
     if partition.index < len(topic.existing):
         await resume(mirror, partition)
         if partition.verified_epoch is None:
             return partition.tracked.problem
-    position, leader = partition.copied or 0, source.leader(key)
-    log_start = await calls.list_offset(source, key, calls.EARLIEST)
-    log_end = await calls.list_offset(source, key, calls.LATEST)
+    position = partition.copied or 0
+    log_start = await list_offset(source, key, EARLIEST)
+    log_end = await list_offset(source, key, LATEST)
     offset = max(position, log_start)
-    wait_ms = _FETCH_WAIT_MS if offset < log_end else 0
-    positions = [calls.Position(key, topic.source.id, leader.epoch, offset)]
-    rows = await calls.fetch(source, leader.broker, positions, _SAMPLE_BYTES, wait_ms)
-    row = rows.get(key)
-    # The source may throttle the fetch, or retention may have passed the offset meanwhile.
-    if row is None or row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-        return None
-    check(Side.SOURCE, row)
-    chunk = rules.take_batches(partition.name, row.records or b"", position, None, row.high_watermark)
+    result = await fetch_one(source, key, offset, _SAMPLE_BYTES, has_backlog=offset < log_end)
+    if isinstance(result, Damaged):
+        return rules.unreadable(partition.name, offset, result.cause)
+    if isinstance(result, Failed) and result.error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
+        raise result.error
+    if not isinstance(result, Batches):
+        return None  # The source may throttle the fetch, or retention may have passed the offset meanwhile.
+    chunk = rules.take_batches(partition.name, result.data, position, None)
     if not isinstance(chunk, rules.Chunk):
         return chunk
     # An empty target has no record that a missing tombstone would have deleted.

@@ -14,15 +14,23 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.cluster import Cluster, for_each
+from strandline_cli.kafka.errors import RequestError, result_of
 from strandline_cli.kafka.model import Key
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.calls import Committed
-from strandline_cli.mirror.cluster import Cluster, by_topic
-from strandline_cli.mirror.errors import RequestError, check, problem_of
+from strandline_cli.kafka.requests.groups import (
+    Committed,
+    alter_share_offsets,
+    commit_offsets,
+    fetch_offsets,
+    find_hidden_groups,
+    list_groups_at,
+    read_share_offsets,
+)
+from strandline_cli.mirror import rules
+from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.spec import Selector, selects
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import Problem, Reason
@@ -99,7 +107,7 @@ class Groups:
                     else:
                         problems.append(problem_of(error, f"group {name}"))
 
-            await calls.for_each(sorted(groups), copy_group)
+            await for_each(sorted(groups), copy_group)
             return min(problems, default=None)
 
     async def read_both(
@@ -115,7 +123,7 @@ class Groups:
             is_share = in_source.get(name, False) or in_target.get(name, False)
             try:
                 # The target is read first. Otherwise, a copier could move it past the offsets read in the source.
-                read = _share_offsets if in_target.get(name, is_share) else calls.fetch_offsets
+                read = _share_offsets if in_target.get(name, is_share) else fetch_offsets
                 target_offsets = await read(mirror.target, self._target_name(name))
                 source_offsets = await self._read_source(
                     name, partitions, is_share=in_source.get(name, is_share)
@@ -125,7 +133,7 @@ class Groups:
             else:
                 groups[name] = BothOffsets(source_offsets, target_offsets)
 
-        await calls.for_each(sorted(in_source | in_target), read_group)
+        await for_each(sorted(in_source | in_target), read_group)
         return groups, problems + target_problems
 
     def _target_name(self, name: str) -> str:
@@ -137,7 +145,7 @@ class Groups:
     ) -> dict[Key, Committed]:
         source = self._mirror.source
         if not is_share:
-            return await calls.fetch_offsets(source, name, only=partitions, stable=stable)
+            return await fetch_offsets(source, name, only=partitions, stable=stable)
         ends = {key: partition.copied or 0 for key, partition in partitions.items()}
         offsets = await _share_offsets(source, name, ends)
         return {key: committed for key, committed in offsets.items() if key in partitions}
@@ -170,7 +178,7 @@ class Groups:
             self.copied.discard(name)
             self.ahead.discard(name)
             return
-        read_offsets = _share_offsets if is_share else calls.fetch_offsets
+        read_offsets = _share_offsets if is_share else fetch_offsets
         target_offsets = await read_offsets(mirror.target, target_name)
         now = mirror.clock.monotonic()
         needs_renewal = not is_share and now >= self._committed_at.get(name, -math.inf) + _RECOMMIT_S
@@ -200,7 +208,7 @@ class Groups:
             self.ahead.discard(name)
         if not write or not (moved or unchanged):
             return
-        write_offsets = _alter_share_offsets if is_share else calls.commit_offsets
+        write_offsets = _alter_share_offsets if is_share else commit_offsets
         try:
             await write_offsets(mirror.target, target_name, moved | unchanged)
         except RequestError as error:
@@ -234,40 +242,32 @@ async def _list_groups(
 
     async def list_broker(broker: int) -> None:
         try:
-            response = await cluster.send(ApiKey.LIST_GROUPS, {}, broker)
-            check(cluster.side, response)
+            listed = await list_groups_at(cluster, broker)
         except RequestError as error:
             problems.append(problem_of(error, "groups"))
             return
-        for group in response.groups:
-            if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
-                group_type = getattr(group, "group_type", "").lower()  # Older versions lack this field.
-                is_share_by_name[group.group_id] = "share" in (group.protocol_type, group_type)
+        for group in listed:
+            if selects(selectors, group.name) and not is_copier_group(group.name):
+                is_share_by_name[group.name] = "share" in (group.protocol, group.type.lower())
 
     if selectors:
-        await calls.for_each(cluster.brokers, list_broker)
+        await for_each(cluster.brokers, list_broker)
     return is_share_by_name, problems
 
 
 async def _check_prefixes(source: Cluster, prefixes: Sequence[str]) -> list[Problem]:
-    """Return a problem for each prefix whose groups the copier may not describe.
-
-    Any broker checks the permission before it finds that it is not the coordinator, or that the group does not exist.
-    """
+    """Return a problem for each prefix whose groups the copier may not describe."""
     if not prefixes:
         return []
-    body = {"groups": [f"{prefix}*" for prefix in prefixes], "include_authorized_operations": False}
     try:
-        response = await source.send(ApiKey.DESCRIBE_GROUPS, body)
+        hidden = await find_hidden_groups(source, [f"{prefix}*" for prefix in prefixes])
     except RequestError as error:
         return [problem_of(error, "groups")]
     return [
         Problem(
-            Reason.ACCESS_DENIED,
-            f"groups {group.group_id}: the source lists none; allow Describe on them there",
+            Reason.ACCESS_DENIED, f"groups {pattern}: the source lists none; allow Describe on them there"
         )
-        for group in response.groups
-        if group.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED
+        for pattern in hidden
     ]
 
 
@@ -280,37 +280,23 @@ async def _share_offsets(
     that were known before this call. If the group reports no lag, it has finished all records below them, so the result
     is at least that end.
     """
-
-    def read(response: Any) -> dict[Key, Committed]:
-        start_offsets = {}
-        for described in response.groups:
-            if described.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
-                continue
-            check(cluster.side, described)
-            for topic in described.topics:
-                for row in topic.partitions:
-                    check(cluster.side, row)
-                    key = topic.topic_name, row.partition_index
-                    if row.start_offset < 0:
-                        continue
-                    offset = row.start_offset
-                    if ends and getattr(row, "lag", -1) == 0:
-                        offset = max(offset, ends.get(key, 0))
-                    start_offsets[key] = Committed(offset)
-        return start_offsets
-
-    body = {"groups": [{"group_id": group, "topics": None}]}
-    return await cluster.send_to_coordinator(group, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, read)
+    try:
+        results = await read_share_offsets(cluster, group)
+    except RequestError as error:
+        if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
+            raise
+        return {}
+    start_offsets = {}
+    for key, result in results.items():
+        offset, lag = result_of(result)
+        if offset is None:
+            continue
+        if ends and lag == 0:
+            offset = max(offset, ends.get(key, 0))
+        start_offsets[key] = Committed(offset)
+    return start_offsets
 
 
 async def _alter_share_offsets(cluster: Cluster, group: str, offsets: Mapping[Key, Committed]) -> None:
     """Set start offsets. OffsetCommit would create a classic group, which takes the share group's id."""
-
-    def read(response: Any) -> None:
-        for row in (response, *(row for topic in response.responses for row in topic.partitions)):
-            check(cluster.side, row)
-
-    topics = by_topic(((key, {"start_offset": entry.offset}) for key, entry in offsets.items()), "topic_name")
-    await cluster.send_to_coordinator(
-        group, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": group, "topics": topics}, read
-    )
+    await alter_share_offsets(cluster, group, {key: entry.offset for key, entry in offsets.items()})

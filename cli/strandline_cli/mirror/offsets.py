@@ -15,10 +15,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.cluster import by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.kafka.cluster import for_each
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.requests.offsets import EARLIEST, LATEST, list_offsets
+from strandline_cli.kafka.requests.topics import delete_records
+from strandline_cli.mirror import rules
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cluster.mirroring import checkpoint_group
 
@@ -42,9 +44,7 @@ async def watch_source(mirror: Mirror, topics: Iterable[Topic]) -> list[RequestE
     """Read the source's end offsets, including those of stalled and promoted topics. Return the failures."""
     partitions = [partition for topic in topics if topic.source for partition in topic.partitions]
     sent_at = mirror.clock.monotonic()
-    ends = await calls.list_offsets(
-        mirror.source, [partition.source_key for partition in partitions], calls.LATEST
-    )
+    ends = await list_offsets(mirror.source, [partition.source_key for partition in partitions], LATEST)
     for partition in partitions:
         end = ends[partition.source_key]
         if isinstance(end, int) and partition.topic.source:
@@ -60,9 +60,7 @@ async def watch_target(mirror: Mirror) -> None:
         for partition in topic.existing
         if partition.copied is not None and not partition.appending
     }
-    ends = await calls.list_offsets(
-        mirror.target, [partition.key for partition in copied_before], calls.LATEST
-    )
+    ends = await list_offsets(mirror.target, [partition.key for partition in copied_before], LATEST)
     for partition, copied in copied_before.items():
         end = ends[partition.key]
         if not isinstance(end, int):
@@ -87,21 +85,23 @@ async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
                 starts[partition.key] = start
     partitions = {partition.key: partition for topic in mirror.following() for partition in topic.existing}
     failures = []
-    for broker, keys in calls.by_leader(mirror.target, starts).items():
-        body = {"topics": by_topic((key, {"offset": starts[key]}) for key in keys), "timeout": 5000}
+    for broker, keys in mirror.target.by_leader(starts).items():
         try:
-            response = await mirror.target.send(ApiKey.DELETE_RECORDS, body, broker)
-            rows = calls.rows_of(response.topics)
-            for key, row in rows.items():
-                if not row.error_code and key in partitions:
-                    partitions[key].target_start = row.low_watermark
-            for (name, _), row in rows.items():
-                if row.error_code == ErrorCode.POLICY_VIOLATION:
-                    message = f"the source has deleted records of {name}; {_ALLOW_DELETION}"
-                    raise RequestError(Side.TARGET, message, ErrorCode.POLICY_VIOLATION)
-                check(Side.TARGET, row)
+            results = await delete_records(
+                mirror.target, broker, {key: starts[key] for key in keys}, timeout_ms=5000
+            )
         except RequestError as error:
             failures.append(error)
+            continue
+        for key, result in results.items():
+            if isinstance(result, int):
+                if key in partitions:
+                    partitions[key].target_start = result
+            elif result.code is ErrorCode.POLICY_VIOLATION:
+                message = f"the source has deleted records of {key[0]}; {_ALLOW_DELETION}"
+                failures.append(RequestError(Side.TARGET, message, result.code))
+            else:
+                failures.append(result)
     if failures:
         raise failures[0]
 
@@ -124,7 +124,7 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
     keys = [partition.key for partitions in existing.values() for partition in partitions]
     # The target is read first. In the other order, both clusters could delete records between the two reads, and it
     # would look as if only the target had.
-    starts = await calls.list_offsets(mirror.target, keys, calls.EARLIEST)
+    starts = await list_offsets(mirror.target, keys, EARLIEST)
     failures = [start for start in starts.values() if isinstance(start, RequestError)]
 
     async def compare(topic: Topic) -> None:
@@ -139,10 +139,10 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
         source_settings = topic.settings
         target_settings = {name: setting.value for name, setting in (topic.target_settings or {}).items()}
         since_ms = rules.retained_since_ms(source_settings, mirror.clock.now_ms())
-        retained = await calls.list_offsets(
+        retained = await list_offsets(
             mirror.source,
             [partition.source_key for partition in unexplained_starts],
-            calls.EARLIEST if since_ms is None else since_ms,
+            EARLIEST if since_ms is None else since_ms,
         )
         for partition, start in unexplained_starts.items():
             retained_from = retained[partition.source_key]
@@ -153,7 +153,7 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
                     partition.state, start, retained_from, source_settings, target_settings
                 )
 
-    await calls.for_each(existing, compare)
+    await for_each(existing, compare)
     return failures
 
 
@@ -180,4 +180,4 @@ async def save_checkpoints(mirror: Mirror) -> None:
         topic.note("save", problem, mirror.clock.monotonic())
 
     due = [topic for topic in mirror.handled() if not topic.frozen and any(map(is_due, topic.existing))]
-    await calls.for_each(due, save)
+    await for_each(due, save)

@@ -13,14 +13,17 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
 
-from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.cluster import Cluster, for_each
+from strandline_cli.kafka.errors import RequestError
 from strandline_cli.kafka.model import Key
-from strandline_cli.mirror import calls, differences, forecast, offsets, rules
+from strandline_cli.kafka.requests.access import list_scram_users
+from strandline_cli.kafka.requests.groups import read_group_operations
+from strandline_cli.kafka.requests.topics import create_topic, read_sizes
+from strandline_cli.mirror import differences, forecast, offsets, rules
 from strandline_cli.mirror.acls import AUTHORIZATION_DISABLED, check_rules, read_acls
-from strandline_cli.mirror.cluster import Cluster
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.errors import RequestError, check, problem_of
+from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.state import Mirror, Topic
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cluster.acl import AclRule, Operation, Permission
@@ -169,15 +172,9 @@ async def _read_sizes(source: Cluster, topics: Collection[Topic]) -> dict[Key, i
     """Return the bytes of each partition on its leader's disk."""
     sizes: dict[Key, int] = {}
     keys = list(chain.from_iterable(map(_source_partitions, topics)))
-    for broker, broker_keys in calls.by_leader(source, keys).items():
-        indexes: dict[str, list[int]] = {}
-        for name, index in broker_keys:
-            indexes.setdefault(name, []).append(index)
-        body = {"topics": [{"topic": name, "partitions": partitions} for name, partitions in indexes.items()]}
+    for broker, broker_keys in source.by_leader(keys).items():
         with contextlib.suppress(RequestError):  # the plan shows the size as unknown
-            response = await source.send(ApiKey.DESCRIBE_LOG_DIRS, body, broker)
-            for directory in response.results:
-                sizes |= {key: row.partition_size for key, row in calls.rows_of(directory.topics).items()}
+            sizes |= await read_sizes(source, broker, broker_keys)
     return sizes
 
 
@@ -189,7 +186,7 @@ async def _check_topic_access(mirror: Mirror, topics: Sequence[PlannedTopic]) ->
     for topic in topics:
         if not topic.exists:
             with _collect_failure(problems, f"creating topic {topic.name}"):
-                await calls.create_topic(
+                await create_topic(
                     mirror.target, topic.name, topic.partitions, topic.settings, validate_only=True
                 )
     return problems
@@ -198,14 +195,9 @@ async def _check_topic_access(mirror: Mirror, topics: Sequence[PlannedTopic]) ->
 async def _check_topic_operations(
     cluster: Cluster, topics: Iterable[PlannedTopic], needed: Sequence[Operation]
 ) -> list[Problem]:
-    request = {
-        "topics": [{"name": topic.name} for topic in topics],
-        "allow_auto_topic_creation": False,
-        "include_topic_authorized_operations": True,
-    }
     problems: list[Problem] = []
     with _collect_failure(problems, "topics"):
-        response = await cluster.send(ApiKey.METADATA, request)
+        response = await cluster.read_metadata([topic.name for topic in topics], with_operations=True)
         for topic in response.topics:
             problems += _denials(cluster, f"topic {topic.name}", topic.topic_authorized_operations, needed)
     return problems
@@ -249,28 +241,13 @@ async def _check_group_access(needed: Sequence[_GroupAccess]) -> list[Problem]:
     async def check_access(access: _GroupAccess) -> None:
         # A new cluster has no coordinator yet, because it creates its coordinators' topic on first use.
         with contextlib.suppress(RequestError):
-            allowed_bits = await _read_group_operations(access.cluster, access.group)
+            allowed_bits = await read_group_operations(access.cluster, access.group)
             problems.extend(
                 _denials(access.cluster, f"group {access.group}", allowed_bits, [access.operation])
             )
 
-    await calls.for_each(needed, check_access)
+    await for_each(needed, check_access)
     return problems
-
-
-async def _read_group_operations(cluster: Cluster, name: str) -> int:
-    """Return the bit field of the operations that the mirror may perform on a group."""
-
-    def parse(response: Any) -> int:
-        (group,) = response.groups
-        if group.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
-            return 0
-        if group.error_code != ErrorCode.GROUP_ID_NOT_FOUND:
-            check(cluster.side, group)
-        return int(group.authorized_operations)
-
-    request = {"groups": [name], "include_authorized_operations": True}
-    return await cluster.send_to_coordinator(name, ApiKey.DESCRIBE_GROUPS, request, parse)
 
 
 # -- ACLs --------------------------------------------------------------------------------------------------------------
@@ -294,18 +271,14 @@ async def _add_acls(copier: Copier, plan: Plan) -> None:
     if problem:
         plan.problems.append(problem)
     plan.problems += await _check_may_alter_acls(mirror.target)
-    plan.users = _users_without_password(acls.wanted, await _read_scram_principals(mirror.target))
+    scram_principals = {f"User:{name}" for name in await list_scram_users(mirror.target)}
+    plan.users = _users_without_password(acls.wanted, scram_principals)
 
 
 async def _check_may_alter_acls(cluster: Cluster) -> list[Problem]:
     """Check for Alter on the cluster, which Kafka requires for creating and deleting ACLs."""
     response = await cluster.send(ApiKey.DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
     return _denials(cluster, "the cluster", response.cluster_authorized_operations, [Operation.ALTER])
-
-
-async def _read_scram_principals(cluster: Cluster) -> set[str]:
-    response = await cluster.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
-    return {f"User:{result.user}" for result in response.results if not result.error_code}
 
 
 def _users_without_password(acls: Iterable[AclRule], scram_principals: set[str]) -> list[str]:

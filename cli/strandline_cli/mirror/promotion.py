@@ -22,15 +22,18 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, QUERY, AppendMirroredRequest
-from strandline_cli.mirror import calls, comparison, offsets, progress
+from strandline_cli.kafka.cluster import for_each
+from strandline_cli.kafka.errors import RequestError, check
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets, delete_committed, fetch_offsets
+from strandline_cli.mirror import comparison, offsets, progress
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.cluster import by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.clusters import is_promoted
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
@@ -74,7 +77,7 @@ class Promotions:
             return
         async with self._stored_state_lock:
             await self._topics.load()
-            stored = await calls.fetch_offsets(mirror.target, PROMOTIONS_GROUP)
+            stored = await fetch_offsets(mirror.target, PROMOTIONS_GROUP)
             for topic in mirror.topics.values():
                 for partition in topic.partitions:
                     partition.record = read_checkpoint(stored, topic, partition.index)
@@ -86,22 +89,18 @@ class Promotions:
 
     async def cancel_requests(self, topics: Sequence[Topic]) -> None:
         """Delete stored requests. Raises RequestError."""
-
-        def read(response: Any) -> None:
-            if response.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
-                return  # no promotion was ever requested
-            for row in (response, *calls.rows_of(response.topics).values()):
-                check(Side.TARGET, row)
-
-        rows = by_topic((partition.key, {}) for topic in topics for partition in topic.existing)
-        body = {"group_id": PROMOTIONS_GROUP, "topics": rows}
-        await self._mirror.target.send_to_coordinator(PROMOTIONS_GROUP, ApiKey.OFFSET_DELETE, body, read)
+        keys = [partition.key for topic in topics for partition in topic.existing]
+        try:
+            await delete_committed(self._mirror.target, PROMOTIONS_GROUP, keys)
+        except RequestError as error:
+            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:  # The first request creates the group.
+                raise
 
     async def advance(self) -> None:
         """Promote the topics that are requested and ready. Raises RequestError."""
         mirror = self._mirror
         await self.read_requests()
-        await calls.for_each(mirror.following(), self._notice_promotion)
+        await for_each(mirror.following(), self._notice_promotion)
         topics_by_request: dict[Selector, list[Topic]] = {}
         for topic in mirror.topics.values():
             request = None if topic.promoted else mirror.request(topic)
@@ -126,7 +125,7 @@ class Promotions:
         first = topic.partitions[0]
         if first.record is not None and first.record.final:
             with contextlib.suppress(RequestError):  # the next survey finds out as well
-                if await calls.is_promoted(self._mirror.target, first.key):
+                if await is_promoted(self._mirror.target, first.key):
                     topic.promoted = True
 
     def _is_ready(self, request: Selector, topics: list[Topic]) -> bool:
@@ -222,7 +221,7 @@ class Promotions:
 
         async def set_promoted(topic: Topic) -> None:
             try:
-                await calls.alter_settings(mirror.target, topic.name, {MIRROR_PROMOTED: "true"})
+                await alter_settings(mirror.target, topic.name, {MIRROR_PROMOTED: "true"})
             except RequestError as error:
                 self._topics.rediscover(Side.TARGET)
                 if error.code == ErrorCode.POLICY_VIOLATION:
@@ -237,7 +236,7 @@ class Promotions:
             for text in compared.differences[topic]:
                 logger.info("difference at the promotion: %s", printable(text))
 
-        await calls.for_each(compared.differences, set_promoted)
+        await for_each(compared.differences, set_promoted)
         return min(problems, default=None)
 
     async def _refresh_target_ends(self, partitions: list[Partition]) -> bool:
@@ -249,7 +248,7 @@ class Promotions:
         target = self._mirror.target
         by_key = {partition.key: partition for partition in partitions}
         has_moved = False
-        for broker, keys in calls.by_leader(target, by_key).items():
+        for broker, keys in target.by_leader(by_key).items():
             for first in range(0, len(keys), MAX_PARTITIONS):
                 queried = [by_key[key] for key in keys[first : first + MAX_PARTITIONS]]
                 request = AppendMirroredRequest(0, [partition.to_append(QUERY) for partition in queried])
@@ -347,8 +346,8 @@ class Promotions:
             await mirror.store(PROMOTIONS_GROUP, finals)
             for partition, final in finals.items():
                 partition.record = final
-        ends = {partition.key: calls.Committed(final.offset) for partition, final in finals.items()}
-        await calls.commit_offsets(mirror.target, CUT_OVER_GROUP, ends)
+        ends = {partition.key: Committed(final.offset) for partition, final in finals.items()}
+        await commit_offsets(mirror.target, CUT_OVER_GROUP, ends)
 
     async def _renew_stored_entries(self) -> None:
         """Commit the entries of `PROMOTIONS_GROUP` again before they expire."""

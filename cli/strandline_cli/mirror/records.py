@@ -25,19 +25,20 @@ from typing import Any, Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.append_mirrored import MAX_PARTITIONS, AppendMirroredRequest, MirroredResult
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.checkpoint import INCOMPLETE_MS
-from strandline_cli.mirror.errors import RequestError, Side, error_of, problem_of
+from strandline_cli.kafka.errors import RequestError, ResponseError
+from strandline_cli.kafka.model import FetchPosition
+from strandline_cli.mirror import rules
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.state import Mirror, Partition
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.reading.fetch import Batches, Damaged, Failed, Fetched, fetch_from
+from strandline_cli.reading.history import INCOMPLETE_MS
 
 FETCH_BYTES: Final = 4 << 20
 _APPENDS_PER_BROKER: Final = 3
 _RESUMES_PER_BROKER_PAIR: Final = 2
 _APPEND_TIMEOUT_MS: Final = 5000
-_BACKLOG_WAIT_MS: Final = 500
-"""How long a source may take to load records from its bucket."""
 # The time between fetches of a partition that has just had records, and of one that had none.
 _ACTIVE_POLL_S: Final = 0.1
 _IDLE_POLL_S: Final = 0.5
@@ -134,23 +135,21 @@ class Records:
         has_backlog = any(
             (partition.latest_source_end or 0) > at.offset for partition, at in positions.items()
         )
-        rows = {}
-        try:
-            if positions:
-                wait_ms = _BACKLOG_WAIT_MS if has_backlog else 0
-                rows = await calls.fetch(mirror.source, broker, positions.values(), FETCH_BYTES, wait_ms)
-        except RequestError as error:
-            self._fail(list(positions), error)
-            positions = {}
+        results = {}
+        if positions:
+            results = await fetch_from(
+                mirror.source, broker, positions.values(), FETCH_BYTES, has_backlog=has_backlog
+            )
         self._fetching.remove(broker)
         for partition in partitions:
             partition.busy = False
         # A large response may have had no room for some partitions. Those are fetched again without the usual pause.
-        is_full = sum(len(row.records or b"") for row in rows.values()) >= FETCH_BYTES // 4
+        fetched_bytes = sum(len(result.data) for result in results.values() if isinstance(result, Batches))
+        is_full = fetched_bytes >= FETCH_BYTES // 4
         appends: dict[tuple[int, bool], dict[Partition, rules.Chunk]] = {}
         for partition, position in positions.items():
-            row = rows.get(partition.source_key)
-            chunk = self._next_chunk(partition, position.offset, row, sent_at, is_full=is_full)
+            result = results[position.key]
+            chunk = self._next_chunk(partition, position.offset, result, sent_at, is_full=is_full)
             if chunk is not None:
                 # Partitions that must wait for a checkpoint get their own request.
                 route = mirror.target.leader(partition.key).broker, _needs_checkpoint(partition)
@@ -161,7 +160,7 @@ class Records:
             self._start(list(chunks), self._append(target, chunks))
 
     def _next_chunk(
-        self, partition: Partition, offset: int, row: Any, sent_at: float, *, is_full: bool
+        self, partition: Partition, offset: int, result: Fetched, sent_at: float, *, is_full: bool
     ) -> rules.Chunk | None:
         """Record what a fetch response reports about a partition, and return the batches to append, if there are any.
 
@@ -170,29 +169,32 @@ class Records:
         """
         clock, topic = self._mirror.clock, partition.topic
         now, target_end = clock.monotonic(), partition.copied or 0
-        if row is None or topic.source is None or not self._mirror.may_append(topic):
+        if isinstance(result, Failed):
+            if result.error.code is ErrorCode.CORRUPT_MESSAGE:
+                partition.fail(rules.damaged(partition.name, offset, result.error.code.name), now)
+            else:
+                self._fail([partition], result.error)
+            return None
+        log = result.log
+        if log is None or topic.source is None or not self._mirror.may_append(topic):
             partition.due_at = _next_tick(now, _IDLE_POLL_S)
             return None
-        if row.error_code == ErrorCode.CORRUPT_MESSAGE:
-            partition.fail(rules.damaged(partition.name, offset, ErrorCode.CORRUPT_MESSAGE.name), now)
-            return None
-        if row.error_code:
-            self._fail([partition], error_of(Side.SOURCE, row))
-            return None
-        partition.observe_source(row.high_watermark, sent_at, clock)
-        partition.source_stable, partition.continued_at = row.last_stable_offset, now
+        partition.observe_source(log.high_watermark, sent_at, clock)
+        partition.source_stable, partition.continued_at = log.stable_end, now
         # The log start in a response can be newer than its records, and must not move the next fetch past them.
-        partition.deleted_below = min(row.log_start_offset, offset)
+        partition.deleted_below = min(log.log_start, offset)
         partition.source_start = max(partition.source_start, partition.deleted_below)
-        chunk = rules.take_batches(
-            partition.name, row.records or b"", target_end, partition.state.cut, row.high_watermark
-        )
-        if chunk is None and target_end < offset and offset == row.high_watermark:
+        chunk = None
+        if isinstance(result, Batches):
+            chunk = rules.take_batches(partition.name, result.data, target_end, partition.state.cut)
+        elif isinstance(result, Damaged):
+            chunk = rules.unreadable(partition.name, offset, result.cause)
+        elif target_end < offset and offset == log.high_watermark:
             # The source's log is empty, and starts after the target's end.
             end = offset if partition.state.cut is None else min(offset, partition.state.cut)
             chunk = rules.Chunk(rules.filler(end) if target_end else b"", end)
         if chunk is None:
-            if offset >= row.high_watermark:
+            if offset >= log.high_watermark:
                 partition.succeed(_next_tick(now, _IDLE_POLL_S))
                 partition.served_at = now
             elif not is_full:
@@ -213,7 +215,7 @@ class Records:
         if isinstance(chunk, Problem):
             partition.fail(chunk, now)
             return None
-        if chunk.is_empty and offset < chunk.end < min(row.high_watermark, partition.state.cut or math.inf):
+        if chunk.is_empty and offset < chunk.end < min(log.high_watermark, partition.state.cut or math.inf):
             # More batches follow these empty ones, so the next append covers them.
             partition.empty_until = chunk.end
             return None
@@ -294,7 +296,7 @@ class Records:
             )
             partition.fail(Problem(Reason.TARGET_REJECTED, message), now)
         else:
-            self._fail([partition], error_of(Side.TARGET, result))
+            self._fail([partition], ResponseError(Side.TARGET, result))
 
     def _fail(self, partitions: list[Partition], error: RequestError) -> None:
         mirror = self._mirror
@@ -303,14 +305,14 @@ class Records:
             partition.fail(problem_of(error, partition.name), mirror.clock.monotonic())
 
 
-def _fetch_positions(partitions: list[Partition]) -> dict[Partition, calls.Position]:
+def _fetch_positions(partitions: list[Partition]) -> dict[Partition, FetchPosition]:
     """Return where to fetch each partition that is still verified and still has a source."""
     positions = {}
     for partition in partitions:
         source, epoch = partition.topic.source, partition.verified_epoch
         if source is not None and epoch is not None:
             offset = max(partition.copied or 0, partition.source_start, partition.empty_until)
-            positions[partition] = calls.Position(partition.source_key, source.id, epoch, offset)
+            positions[partition] = FetchPosition(partition.source_key, source.id, epoch, offset)
     return positions
 
 

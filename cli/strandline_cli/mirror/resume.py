@@ -15,14 +15,19 @@ from typing import Final
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire import batch
-from strandline_cli.mirror import calls, rules
+from strandline_cli.kafka.cluster import TopicInfo
+from strandline_cli.kafka.errors import RequestError, result_of
+from strandline_cli.kafka.requests.offsets import EARLIEST, LATEST, list_extents, list_offset, read_epoch_end
+from strandline_cli.mirror import rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.cluster import TopicInfo
-from strandline_cli.mirror.errors import RequestError, Side, problem_of
+from strandline_cli.mirror.clusters import is_promoted
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, logger
 from strandline_cli.mirror.status import Problem, Reason
 from strandline_cli.reading import gaps
 from strandline_cli.reading.gaps import Cause
+from strandline_cli.reading.history import Comparison
+from strandline_cli.reading.probes import read_batch
 
 _IDLE_RETRY_S: Final = 1
 """When to look again at a partition that has no source topic, or whose topic copy is complete."""
@@ -82,7 +87,7 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
     topic = partition.topic
     # The target is read first. Otherwise, a second copier could move it past the source's end that this one has read.
     target = await _read_target_log(mirror, partition)
-    if await calls.is_promoted(mirror.target, partition.key):
+    if await is_promoted(mirror.target, partition.key):
         # A promoted topic accepts producers, so its offsets no longer describe the copy.
         topic.promoted = True
         return
@@ -95,13 +100,9 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
     source = await _read_source_log(mirror, partition)
     seam = await _read_seam(mirror, partition, source_topic, source, target)
     evidence = _evidence_from(seam, source, target)
-    if (
-        target.end > 0
-        and evidence.comparison is not rules.Comparison.SAME
-        and partition.state.epoch is not None
-    ):
+    if target.end > 0 and evidence.comparison is not Comparison.SAME and partition.state.epoch is not None:
         # The batches do not prove a common history, so the source's leader epochs must tell.
-        epoch_end = await calls.read_epoch_end(mirror.source, partition.source_key, partition.state.epoch)
+        epoch_end = await read_epoch_end(mirror.source, partition.source_key, partition.state.epoch)
         evidence = evidence._replace(epoch_end=epoch_end)
 
     # `check_history` needs the source's previous end offset, which `observe_source` overwrites.
@@ -123,9 +124,9 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
 
 async def _read_target_log(mirror: Mirror, partition: Partition) -> _TargetLog:
     return _TargetLog(
-        start=await calls.list_offset(mirror.target, partition.key, calls.EARLIEST),
-        end=await calls.list_offset(mirror.target, partition.key, calls.LATEST),
-        last_stable=await calls.list_offset(mirror.target, partition.key, calls.LATEST, committed=True),
+        start=await list_offset(mirror.target, partition.key, EARLIEST),
+        end=await list_offset(mirror.target, partition.key, LATEST),
+        last_stable=await list_offset(mirror.target, partition.key, LATEST, committed=True),
     )
 
 
@@ -133,8 +134,8 @@ async def _read_source_log(mirror: Mirror, partition: Partition) -> _SourceLog:
     return _SourceLog(
         leader_epoch=mirror.source.leader(partition.source_key).epoch,
         requested_at=mirror.clock.monotonic(),
-        start=await calls.list_offset(mirror.source, partition.source_key, calls.EARLIEST),
-        end=await calls.list_offset(mirror.source, partition.source_key, calls.LATEST),
+        start=await list_offset(mirror.source, partition.source_key, EARLIEST),
+        end=await list_offset(mirror.source, partition.source_key, LATEST),
     )
 
 
@@ -149,14 +150,10 @@ async def _read_seam(
     last_copied = target.end - 1
     if last_copied >= target.start:
         assert partition.topic.target is not None
-        target_batch = await calls.read_batch(
-            mirror.target, partition.topic.target, partition.key, last_copied
-        )
+        target_batch = await read_batch(mirror.target, partition.topic.target, partition.key, last_copied)
     source_offset = max(last_copied, source.start)
     if target.end > 0 and source_offset < source.end:
-        source_batch = await calls.read_batch(
-            mirror.source, source_topic, partition.source_key, source_offset
-        )
+        source_batch = await read_batch(mirror.source, source_topic, partition.source_key, source_offset)
     return _Seam(target_batch, source_batch)
 
 
@@ -167,7 +164,7 @@ async def _check_missing_records(mirror: Mirror, partition: Partition, expired: 
     or unavailable, which a repair can end. Raises RequestError.
     """
     key, copy = partition.source_key, mirror.spec.copy
-    extent = calls.result_of((await calls.list_extents(mirror.source, [key]))[key])
+    extent = result_of((await list_extents(mirror.source, [key]))[key])
     needed_from = max(partition.copied or 0, partition.state.first_offset or 0)
     needed_until = extent.end if partition.state.cut is None else partition.state.cut
     gap = gaps.first_gap(range(needed_from, needed_until), extent)
@@ -219,10 +216,10 @@ def _check_remaining_records(partition: Partition, source: _SourceLog, seam: _Se
 
 
 def _updated_checkpoint(
-    checkpoint: Checkpoint, source: _SourceLog, seam: _Seam, comparison: rules.Comparison
+    checkpoint: Checkpoint, source: _SourceLog, seam: _Seam, comparison: Comparison
 ) -> Checkpoint:
     """Return the checkpoint with what a successful verification has shown."""
-    if comparison is rules.Comparison.SAME and seam.source_batch is not None:
+    if comparison is Comparison.SAME and seam.source_batch is not None:
         header = batch.read_header(seam.source_batch)
         if header.leader_epoch != checkpoint.epoch:
             checkpoint = checkpoint._replace(epoch=header.leader_epoch, epoch_start=header.base_offset)

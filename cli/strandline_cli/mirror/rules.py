@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from enum import Enum
 from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError
@@ -37,9 +36,11 @@ from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
 from strandline_broker.wire.primitives import Buffer
 from strandline_cli.kafka.model import EpochEnd, Setting
-from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
+from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import PartitionStatus, Problem, Reason, format_time
+from strandline_cli.reading.batches import OldFormatError
+from strandline_cli.reading.history import Comparison, find_common_end, may_lack_tombstones
 from strandline_cluster.acl import (
     IMPLIED_BY,
     WILDCARD,
@@ -59,8 +60,6 @@ COPY_AGAIN: Final = "delete the topic in the target to copy it again, or promote
 """The advice at the end of a stalled partition's message."""
 CHANGED_HISTORY: Final = (Reason.DIVERGED, Reason.SOURCE_TRUNCATED)
 """The reasons which mean that the source no longer has the records that were copied from it."""
-_LENGTH: Final = slice(batch.LENGTH_OFFSET, batch.LOG_OVERHEAD)
-"""The bytes of a batch's length field."""
 _CLOCK_SKEW_MS: Final = 300_000
 """How far the clock of the target's brokers may be ahead of the copier's."""
 
@@ -150,17 +149,14 @@ class Chunk(NamedTuple):
     """Whether compaction has removed the records of all these batches."""
 
 
-def take_batches(
-    name: str, records: Buffer, position: int, cut: int | None, high_watermark: int
-) -> Chunk | Problem | None:
-    """Select the batches of a fetch response that continue the target's log, which ends at `position`.
+def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> Chunk | Problem | None:
+    """Select the fetched batches that continue the target's log, which ends at `position`.
 
     The result is one of:
 
     - A `Chunk` to append. It has nothing from `cut` on; a batch that spans the cut is rebuilt without its later records.
-    - A `Problem`, if the next batch cannot be copied. Intact batches before a damaged one are returned first, so the
-      damage is reported by the next call.
-    - None, if the response has no complete new batch.
+    - A `Problem`, if the next batch cannot be copied.
+    - None, if the target already has all the batches.
 
     Compaction can leave batches without records. Such batches after the last record are left for the next chunk,
     because the target merges them with the gap that follows.
@@ -172,25 +168,17 @@ def take_batches(
     epoch_start: int | None = None
     first_gap: int | None = None
     chunk: Chunk | None = None
-    while end != cut:
-        header = _read_header(name, view[stop:], end)
-        if header is None:
+    for _, header in batch.iter_batches(view):
+        if end == cut:
             break
-        if isinstance(header, Problem):
-            return chunk or header
         if header.next_offset <= position and stop == start:
             # The target already has this batch.
             start = stop = stop + header.size
             continue
-        if header.base_offset < end and stop > start:
-            # The checksum does not cover a batch's offset. The batch before this one may have the wrong offset too.
-            return damaged(name, header.base_offset, "its offsets overlap those of the batch before it")
         if header.base_offset < end:
             return Problem(
                 Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"
             )
-        if header.base_offset > end and header.next_offset > high_watermark:
-            return chunk or damaged(name, end, "its offset is beyond the end of the partition")
         # Offsets without a record can precede the batch, or lie inside it.
         if first_gap is None and (
             header.base_offset > end or header.record_count <= header.last_offset_delta
@@ -213,29 +201,15 @@ def take_batches(
     return chunk
 
 
-def _read_header(name: str, records: memoryview, offset: int) -> batch.BatchHeader | Problem | None:
-    """Check the first batch of `records`, and return its header.
-
-    Return None if the batch is incomplete, which is normal at the end of a fetch response. Return a problem if the
-    batch is damaged or has an old format. `offset` is used only in the message.
-    """
-    if len(records) <= batch.MAGIC_OFFSET:
-        return None
-    # The checksum does not cover the format version, so a correct checksum reveals a damaged version.
-    magic = records[batch.MAGIC_OFFSET]
-    size = batch.LOG_OVERHEAD + int.from_bytes(records[_LENGTH], signed=True)
-    is_intact = batch.HEADER_SIZE <= size <= len(records) and batch.crc_ok(records[:size])
-    if magic < batch.MAGIC and not is_intact:
-        return Problem(
-            Reason.OLD_MESSAGE_FORMAT,
-            f"{name}: the source has records in a format of before Kafka 0.11; copy this topic with MirrorMaker, "
-            "or copy it again after they have expired",
-        )
-    if magic != batch.MAGIC:
-        return damaged(name, offset, f"format version {magic}")
-    if size > len(records):
-        return None
-    return batch.read_header(records) if is_intact else damaged(name, offset, "wrong checksum")
+def unreadable(name: str, offset: int, cause: DecodeError) -> Problem:
+    """Return the problem of a partition whose next batch is damaged or has an old format."""
+    if not isinstance(cause, OldFormatError):
+        return damaged(name, offset, str(cause))
+    return Problem(
+        Reason.OLD_MESSAGE_FORMAT,
+        f"{name}: the source has records in a format of before Kafka 0.11; copy this topic with MirrorMaker, "
+        "or copy it again after they have expired",
+    )
 
 
 def damaged(name: str, offset: int, cause: str) -> Problem:
@@ -269,21 +243,6 @@ def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
     )
 
 
-def may_lack_tombstones(complete_ms: int | None, now_ms: int, settings: Mapping[str, str]) -> bool:
-    """Return whether compaction in the source may have removed a tombstone before the copier could read it.
-
-    The target has everything that the source had at `complete_ms`. The source keeps a later tombstone for
-    `delete.retention.ms`, so the copy is safe only while it is less far behind than that. If `complete_ms` is None, the
-    copy may be any time behind. `INCOMPLETE_MS` means that the limit was exceeded earlier, whatever the settings are
-    now.
-    """
-    if complete_ms == INCOMPLETE_MS:
-        return True
-    if "compact" not in settings.get("cleanup.policy", ""):
-        return False
-    return complete_ms is None or now_ms - complete_ms > int(settings.get("delete.retention.ms", 0))
-
-
 def check_tombstones(
     name: str, gap: int | None, complete_ms: int | None, now_ms: int, settings: Mapping[str, str]
 ) -> Problem | None:
@@ -302,15 +261,6 @@ def check_tombstones(
 
 
 # -- history ------------------------------------------------------------------------------------------------------------
-
-
-class Comparison(Enum):
-    """How the target's last batch relates to the source's batch at the same offset."""
-
-    SAME = "same"
-    DIFFERENT = "different"
-    UNKNOWN = "unknown"
-    """Retention or compaction has removed the records on one side."""
 
 
 def compare_batches(target_batch: Buffer | None, source_batch: Buffer | None) -> Comparison:
@@ -377,7 +327,9 @@ def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem 
     # The logs were found to differ earlier. Only equal batches can refute that, so the partition remains stalled.
     if stored.problem is not None and stored.problem.reason in CHANGED_HISTORY:
         return stored.problem
-    common_end = _common_end(stored, evidence)
+    common_end = evidence.source_end
+    if evidence.epoch_end is not None and stored.epoch is not None:
+        common_end = find_common_end(common_end, stored.epoch, stored.epoch_start, evidence.epoch_end)
     # A marker beyond the last known end of the source was written by the target, and was not lost by the source.
     is_own_marker = evidence.ends_with_marker and position > (stored.source_end or 0)
     if common_end < position and not is_own_marker:
@@ -392,20 +344,6 @@ def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem 
             f"{name}: the source and the target differ at offset {position - 1}; {COPY_AGAIN}",
         )
     return None
-
-
-def _common_end(stored: Checkpoint, evidence: Evidence) -> int:
-    """Return the highest offset up to which the source may still have the history that was copied."""
-    common_end = evidence.source_end
-    if evidence.epoch_end is None or stored.epoch is None:
-        return common_end
-    epoch, epoch_end_offset = evidence.epoch_end
-    if epoch_end_offset >= 0:
-        common_end = min(common_end, epoch_end_offset)
-    if epoch < stored.epoch and stored.epoch_start is not None:
-        # The source no longer has the copied epoch, so all records of that epoch are lost or replaced.
-        common_end = min(common_end, stored.epoch_start)
-    return common_end
 
 
 def check_retention(name: str, position: int, stored: Checkpoint, available_from: int) -> Problem | None:

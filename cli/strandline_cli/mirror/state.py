@@ -26,12 +26,15 @@ from typing import Final, NamedTuple
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.append_mirrored import MirroredAppend
 from strandline_broker.wire.primitives import Buffer
+from strandline_cli.kafka.cluster import Cluster, TopicInfo
 from strandline_cli.kafka.model import Key, Setting
-from strandline_cli.mirror import calls, checkpoint, rules
-from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
-from strandline_cli.mirror.cluster import Cluster, TopicInfo
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets
+from strandline_cli.mirror import checkpoint, rules
+from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
+from strandline_cli.reading.history import INCOMPLETE_MS, may_lack_tombstones
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group
 
 logger = logging.getLogger(__package__)
@@ -94,6 +97,7 @@ class Partition:
 
     topic: Topic = field(repr=False)
     index: int
+    backoff: Backoff = field(repr=False)
     state: Checkpoint = Checkpoint()  # noqa: RUF009 - immutable
     """The current checkpoint, which the next `Mirror.save` commits."""
     saved: Checkpoint | None = None
@@ -138,8 +142,6 @@ class Partition:
     """The earliest time for the next verification or fetch."""
     served_at: float = 0.0
     """When a fetch last returned records. The partition that has waited longest comes first in the next fetch."""
-    failures: int = 0
-    """The number of failures since the last success. Each one doubles the backoff."""
     tracked: TrackedProblem = field(default_factory=TrackedProblem)
     """The problem of the last attempt. Unlike `state.problem`, it may be an unavailable cluster, and is not stored."""
     changed_at: float = math.inf
@@ -218,7 +220,7 @@ class Partition:
 
     def succeed(self, due_at: float) -> None:
         """Clear the problem and the backoff after progress or an empty fetch. The next attempt is due at `due_at`."""
-        self.failures = 0
+        self.backoff.reset()
         self.due_at = due_at
         self.tracked.problem = None
         if self.state.problem is not None:
@@ -232,8 +234,7 @@ class Partition:
         """
         self.verified_epoch = None
         self.tracked.set(problem, now)
-        self.due_at = now + min(_FIRST_RETRY_S * 2 ** min(self.failures, 10), _MAX_RETRY_S)
-        self.failures += 1
+        self.due_at = now + self.backoff.next_s()
         if problem is None:
             return
         stored = self.state.problem
@@ -339,7 +340,7 @@ class Topic:
         settings = {name: setting.value for name, setting in (self.target_settings or {}).items()}
         for partition in self.partitions:
             complete_ms = partition.state.complete_ms
-            if complete_ms is not None and rules.may_lack_tombstones(complete_ms, now_ms, settings):
+            if complete_ms is not None and may_lack_tombstones(complete_ms, now_ms, settings):
                 partition.state = partition.state._replace(complete_ms=INCOMPLETE_MS)
 
 
@@ -395,6 +396,11 @@ class Mirror:
         """Return the topics that this copier works on."""
         return [topic for topic in self.topics.values() if self.only is None or topic.name in self.only]
 
+    def new_partition(self, topic: Topic, index: int) -> Partition:
+        """Return the initial state of a partition."""
+        backoff = Backoff(self.source.connections.rng, first_s=_FIRST_RETRY_S, cap_s=_MAX_RETRY_S)
+        return Partition(topic, index, backoff)
+
     def following(self) -> Iterator[Topic]:
         """Yield the topics that are mirrored and not promoted."""
         return (topic for topic in self.handled() if topic.is_following)
@@ -430,8 +436,8 @@ class Mirror:
         for partition, entry in entries.items():
             if partition.topic.target is not None:
                 metadata = checkpoint.encode(entry._replace(saved_ms=now_ms), partition.topic.target.id_text)
-                offsets[partition.key] = calls.Committed(entry.offset, metadata)
-        await calls.commit_offsets(self.target, group, offsets)
+                offsets[partition.key] = Committed(entry.offset, metadata)
+        await commit_offsets(self.target, group, offsets)
 
     async def save(self, topic: Topic) -> None:
         """Commit the checkpoints of all partitions of a topic. Raises RequestError."""
@@ -443,7 +449,7 @@ class Mirror:
                 partition.saved = entry
 
 
-def read_checkpoint(offsets: Mapping[Key, calls.Committed], topic: Topic, index: int) -> Checkpoint | None:
+def read_checkpoint(offsets: Mapping[Key, Committed], topic: Topic, index: int) -> Checkpoint | None:
     """Return a partition's checkpoint from the offsets of a group."""
     committed = offsets.get((topic.name, index))
     if committed is None or topic.target is None:

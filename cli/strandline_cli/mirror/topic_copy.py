@@ -24,38 +24,50 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
 from strandline_broker.wire import batch
-from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.primitives import Buffer
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, describe_lost_partitions, name_offsets
 from strandline_cli.errors import CommandError
-from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.cluster import Leader
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.kafka.model import Setting
-from strandline_cli.kafka.topic_router import Leader
-from strandline_cli.mirror import calls, checkpoint, older_sources, rules
-from strandline_cli.mirror.acls import describe_acls
-from strandline_cli.mirror.cluster import CLIENT_ID, Cluster
+from strandline_cli.kafka.errors import RequestError, result_of
+from strandline_cli.kafka.model import Key, Setting
+from strandline_cli.kafka.requests.access import describe_acls
+from strandline_cli.kafka.requests.configs import topic_settings
+from strandline_cli.kafka.requests.groups import fetch_offsets
+from strandline_cli.kafka.requests.offsets import (
+    EARLIEST,
+    LATEST,
+    MAX_OFFSET,
+    ListedOffset,
+    list_extents,
+    list_offsets_at,
+)
+from strandline_cli.kafka.requests.topics import create_topic
+from strandline_cli.kafka.retry import RetryPolicy, retry
+from strandline_cli.mirror import checkpoint, older_sources, rules
+from strandline_cli.mirror.clusters import connect
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.errors import Side, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
 from strandline_cli.reading import gaps
+from strandline_cli.reading.fetch import Batches, Empty, fetch_one
 from strandline_cli.text import duration
 from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
 
 T = TypeVar("T")
 _POLL_S: Final = 0.1
-_RETRY_S: Final = 0.5
-_FETCH_WAIT_MS: Final = 1000
 # The command gives up after this long without progress. Running it again resumes the copy.
 _GIVE_UP_S: Final = 120.0
+_RETRIES: Final = RetryPolicy(timeout_s=30.0)
 # A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
 _STALLED_S: Final = 3.0
 # The problems that may end by themselves, so the command continues to wait. Any other problem ends the command.
@@ -122,13 +134,8 @@ class TopicCopier:
         self._request = request
         self._target_endpoint, self._source_endpoint = endpoint, source_endpoint or endpoint
         self._network, self._clock, self._rng = network, clock, rng
-        self._source = self._connect(Side.SOURCE, self._source_endpoint)
-        self._target = self._connect(Side.TARGET, self._target_endpoint)
-
-    def _connect(self, side: Side, endpoint: Endpoint) -> Cluster:
-        return Cluster(
-            side, Connections(side, lambda: endpoint, self._network, self._clock, self._rng, CLIENT_ID)
-        )
+        self._source = connect(Side.SOURCE, lambda: self._source_endpoint, network, clock, rng)
+        self._target = connect(Side.TARGET, lambda: self._target_endpoint, network, clock, rng)
 
     @property
     def _is_one_cluster(self) -> bool:
@@ -208,7 +215,7 @@ class TopicCopier:
         source, until_ms = self._request.source, self._request.until_ms
         if until_ms is None or plan.cut_ms is None:
             return []
-        ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
+        ends = await self._retrying(lambda: self._list_offsets(LATEST))
         older = {}
         for index, cut in plan.ends.items():
             offsets = range(cut, ends[index].offset)[:LOOKAHEAD_OFFSETS]
@@ -318,26 +325,25 @@ class TopicCopier:
 
     async def _retrying(self, work: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `work`, which is repeated with new metadata after a failure such as an election."""
-        deadline = self._clock.monotonic() + _GIVE_UP_S / 4
-        while True:
-            try:
-                await self._refresh()
-                return await work()
-            except RequestError as error:
-                reason = problem_of(error).reason
-                is_remote = self._source_endpoint is not self._target_endpoint
-                message = f"the {error.side} cluster: {error}" if is_remote else str(error)
-                if reason is Reason.ACCESS_DENIED:
-                    raise CommandError(f"{message}; the copy needs {_PERMISSIONS}") from None
-                if reason not in UNAVAILABLE or self._clock.monotonic() > deadline:
-                    raise CommandError(message) from None
-            await asyncio.sleep(_RETRY_S)
+
+        async def attempt() -> T:
+            await self._refresh()
+            return await work()
+
+        try:
+            return await retry(self._source, _RETRIES, attempt)
+        except RequestError as error:
+            is_remote = self._source_endpoint is not self._target_endpoint
+            message = f"the {error.side} cluster: {error}" if is_remote else str(error)
+            if problem_of(error).reason is Reason.ACCESS_DENIED:
+                raise CommandError(f"{message}; the copy needs {_PERMISSIONS}") from None
+            raise CommandError(message) from None
 
     async def _refresh(self) -> None:
         """Read the metadata of the source and of the copy. Raises RequestError or CommandError."""
         source = self._request.source
         for cluster, name in ((self._source, source), (self._target, self._request.name)):
-            await cluster.refresh([name], {name}.__contains__)
+            await cluster.refresh([name])
             if error := cluster.topic_errors.get(name):
                 raise RequestError(cluster.side, f"{name}: {error}", error.code)
         if source not in self._source.topics:
@@ -370,7 +376,7 @@ class TopicCopier:
         # A search for timestamp 0 returns each partition's first record, and that record's timestamp.
         first_records = await self._list_offsets(0)
         first_timestamps = [
-            row.timestamp for index, row in first_records.items() if 0 <= row.offset < ends.get(index, 0)
+            row.timestamp_ms for index, row in first_records.items() if row.offset < ends.get(index, 0)
         ]
         if not first_timestamps and not stored_ends:
             before = f" from before {format_time(request.until_ms)}" if request.until_ms is not None else ""
@@ -389,11 +395,11 @@ class TopicCopier:
     async def _requested_ends(self) -> dict[int, int]:
         """Return the cut of each partition: its first record at or after `--until`, or otherwise its end."""
         # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
-        latest = await self._list_offsets(calls.LATEST)
+        latest = await self._list_offsets(LATEST)
         ends = {index: row.offset for index, row in latest.items()}
         if self._request.until_ms is not None:
             at_time = await self._list_offsets(self._request.until_ms)
-            ends |= {index: row.offset for index, row in at_time.items() if row.offset >= 0}
+            ends |= {index: row.offset for index, row in at_time.items() if row.offset != MAX_OFFSET}
         return ends
 
     async def _find_starts(self, ends: Mapping[int, int], *, is_resumed: bool) -> dict[int, int]:
@@ -401,9 +407,9 @@ class TopicCopier:
         source, allow_incomplete = self._request.source, self._request.allow_incomplete
         keys = [(source, index) for index in self._source.topics[source].leaders]
         starts = {}
-        extents = await calls.list_extents(self._source, keys)
+        extents = await list_extents(self._source, keys)
         for (_, index), result in sorted(extents.items()):
-            extent = calls.result_of(result)
+            extent = result_of(result)
             gap = gaps.unavailable_in(range(ends.get(index, 0)), extent)
             # An earlier run may have copied these records. Otherwise the copier stalls at them.
             if gap is not None and not allow_incomplete and not is_resumed:
@@ -443,7 +449,7 @@ class TopicCopier:
         settings = {key: setting.value for key, setting in (await self._copy_settings()).items()}
         if not is_following(settings) or settings[MIRROR_SOURCE] != origin:
             raise CommandError(f"the topic {name} exists already; choose another name")
-        offsets = await calls.fetch_offsets(self._target, checkpoint_group(name))
+        offsets = await fetch_offsets(self._target, checkpoint_group(name))
         cuts = {}
         for (_, index), committed in offsets.items():
             stored = checkpoint.decode(committed.offset, committed.metadata, existing.id_text)
@@ -494,9 +500,7 @@ class TopicCopier:
     async def _validate_creation(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
         """Raise RequestError if the target would not create the copy with these settings. This creates nothing."""
         if self._request.name not in self._target.topics:
-            await calls.create_topic(
-                self._target, self._request.name, len(plan.ends), settings, validate_only=True
-            )
+            await create_topic(self._target, self._request.name, len(plan.ends), settings, validate_only=True)
 
     async def _access_warnings(self) -> list[str]:
         """Warn if the copy may be less protected than the source, because the command copies no ACLs."""
@@ -539,8 +543,8 @@ class TopicCopier:
     async def _describe_compaction_gap(self, plan: CopyPlan, settings: Mapping[str, Setting]) -> str | None:
         """Describe the first gap below the cut that compaction may have left in a source with these settings."""
         source = self._request.source
-        ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
-        starts = await self._retrying(lambda: self._list_offsets(calls.EARLIEST))
+        ends = await self._retrying(lambda: self._list_offsets(LATEST))
+        starts = await self._retrying(lambda: self._list_offsets(EARLIEST))
         has_retention = "delete" in settings["cleanup.policy"].value
         for index, cut in plan.ends.items():
             if ends[index].offset <= cut:
@@ -568,7 +572,7 @@ class TopicCopier:
                 batches = await self._retrying(partial(self._fetch, index, position))
             except CommandError:
                 # Scanning a large topic takes so long that retention can overtake the scan.
-                starts = await self._retrying(lambda: self._list_offsets(calls.EARLIEST))
+                starts = await self._retrying(lambda: self._list_offsets(EARLIEST))
                 if not has_retention or starts[index].offset <= position:
                     raise
                 position = starts[index].offset
@@ -586,56 +590,32 @@ class TopicCopier:
                     return position
         return None
 
-    async def _fetch(self, index: int, position: int) -> list[bytes]:
+    async def _fetch(self, index: int, offset: int) -> list[Buffer]:
         """Return at least one batch of a source partition. Raises RequestError."""
-        cluster, key = self._source, (self._request.source, index)
-        leader = cluster.leader(key)
-        fetch_position = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
-        rows = await calls.fetch(cluster, leader.broker, [fetch_position], FETCH_BYTES, _FETCH_WAIT_MS)
-        records = b""
-        if key in rows:
-            check(cluster.side, rows[key])
-            records = rows[key].records or b""
-        batches = [records[start : start + header.size] for start, header in batch.iter_batches(records)]
-        if not batches:
+        source = self._request.source
+        result = await fetch_one(self._source, (source, index), offset, FETCH_BYTES)
+        if isinstance(result, Empty):
             raise RequestError(
-                cluster.side, f"{key[0]}-{index}: the leader returns no records at offset {position}"
+                Side.SOURCE, f"{source}-{index}: the leader returns no records at offset {offset}"
             )
-        return batches
+        if not isinstance(result, Batches):
+            raise result.error
+        return [result.data[start : start + header.size] for start, header in batch.iter_batches(result.data)]
 
     async def _source_settings(self) -> Mapping[str, Setting]:
-        return older_sources.translate_settings(await _read_settings(self._source, self._request.source))
+        return older_sources.translate_settings(await topic_settings(self._source, self._request.source))
 
     async def _copy_settings(self) -> Mapping[str, Setting]:
-        return await _read_settings(self._target, self._request.name)
+        return await topic_settings(self._target, self._request.name)
 
-    async def _list_offsets(self, timestamp: int) -> dict[int, Any]:
-        """Return each source partition's row of ListOffsets. Its offset is -1 if all records are older."""
+    async def _list_offsets(self, which: int) -> dict[int, ListedOffset]:
+        """Return an offset of each source partition. See `list_offsets`."""
         cluster, source = self._source, self._request.source
-        rows_by_index = {}
         keys = [(source, index) for index in cluster.topics[source].leaders]
-        for broker, broker_keys in calls.by_leader(cluster, keys).items():
-            queries = [
-                {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
-                for _, index in broker_keys
-            ]
-            body = {
-                "replica_id": -1,
-                "isolation_level": 0,
-                "topics": [{"name": source, "partitions": queries}],
-            }
-            response = await cluster.send(ApiKey.LIST_OFFSETS, body, broker)
-            for (_, index), row in calls.rows_of(response.topics).items():
-                check(cluster.side, row)
-                rows_by_index[index] = row
-        return rows_by_index
-
-
-async def _read_settings(cluster: Cluster, topic: str) -> dict[str, Setting]:
-    settings = (await calls.describe_settings(cluster, [topic]))[topic]
-    if isinstance(settings, RequestError):
-        raise settings
-    return settings
+        results: dict[Key, ListedOffset | RequestError] = {}
+        for broker, led_keys in cluster.by_leader(keys).items():
+            results |= await list_offsets_at(cluster, broker, led_keys, which)
+        return {index: result_of(result) for (_, index), result in results.items()}
 
 
 def _acl_applies_to(acl: AclRule, topic: str) -> bool:

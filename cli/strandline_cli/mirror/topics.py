@@ -24,13 +24,19 @@ from typing import Final
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.cluster import Cluster, for_each
+from strandline_cli.kafka.errors import RequestError, check
 from strandline_cli.kafka.model import Setting
-from strandline_cli.mirror import calls, older_sources, rules
-from strandline_cli.mirror.checkpoint import INCOMPLETE_MS, Checkpoint
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
-from strandline_cli.mirror.state import Mirror, Partition, Topic, logger, read_checkpoint
+from strandline_cli.kafka.requests import ADMIN_TIMEOUT_MS, ADMIN_TIMEOUT_S
+from strandline_cli.kafka.requests.configs import alter_settings, describe_settings
+from strandline_cli.kafka.requests.groups import fetch_offsets
+from strandline_cli.kafka.requests.topics import create_topic
+from strandline_cli.mirror import older_sources, rules
+from strandline_cli.mirror.checkpoint import Checkpoint
+from strandline_cli.mirror.errors import Side, problem_of
+from strandline_cli.mirror.state import Mirror, Topic, logger, read_checkpoint
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
+from strandline_cli.reading.history import INCOMPLETE_MS
 from strandline_cluster.mirroring import (
     MIRROR_PROMOTED,
     MIRROR_SOURCE,
@@ -54,10 +60,10 @@ class Topics:
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         # When the last complete survey of each cluster began. Minus infinity makes the next survey a complete one.
-        self._discovered_at = dict.fromkeys(Side, -math.inf)
+        self._discovered_at: dict[str, float] = dict.fromkeys(Side, -math.inf)
         # Each topic's settings, or the error from reading them. The key is the topic's name and id, so that a topic which
         # is created again does not inherit the settings of its predecessor.
-        self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, Setting] | RequestError]] = {
+        self._settings: dict[str, dict[tuple[str, bytes], Mapping[str, Setting] | RequestError]] = {
             side: {} for side in Side
         }
         # When the target last rejected a change, by topic. The next attempt waits for `_RETRY_REJECTED_S`.
@@ -88,7 +94,7 @@ class Topics:
             names_to_describe = [
                 name for name, key in keys.items() if is_complete or not isinstance(cached.get(key), Mapping)
             ]
-            described = await calls.describe_settings(cluster, names_to_describe)
+            described = await describe_settings(cluster, names_to_describe)
         except RequestError:
             if is_complete:
                 self._discovered_at[cluster.side] = -math.inf
@@ -228,7 +234,8 @@ class Topics:
     def _track_new_partitions(self, topic: Topic) -> None:
         """Add a `Partition` object for each partition that the target should have. This sends no request."""
         topic.partitions += [
-            Partition(topic, index) for index in range(len(topic.partitions), self.partition_count(topic))
+            self._mirror.new_partition(topic, index)
+            for index in range(len(topic.partitions), self.partition_count(topic))
         ]
 
     async def load(self) -> None:
@@ -238,14 +245,14 @@ class Topics:
             for topic in self._mirror.topics.values()
             if topic.follows and not topic.partitions and not _has_conflict(topic)
         ]
-        await calls.for_each(unloaded, self._load)
+        await for_each(unloaded, self._load)
 
     async def _load(self, topic: Topic) -> None:
         """Create a topic's `Partition` objects from the checkpoints in the target, or record why that failed."""
         mirror = self._mirror
         group = checkpoint_group(topic.name)
         try:
-            offsets = await calls.fetch_offsets(mirror.target, group)
+            offsets = await fetch_offsets(mirror.target, group)
         except RequestError as error:
             topic.note("load", problem_of(error, f"group {group}"), mirror.clock.monotonic())
             return
@@ -272,7 +279,7 @@ class Topics:
             name: at for name, at in self._rejected_at.items() if now < at + _RETRY_REJECTED_S
         }
         due = [topic for topic in mirror.handled() if self._may_maintain(topic)]
-        await calls.for_each(due, self._maintain)
+        await for_each(due, self._maintain)
 
     def _may_maintain(self, topic: Topic) -> bool:
         """Return whether the copier may now create this topic in the target, or change its settings and partitions."""
@@ -312,7 +319,7 @@ class Topics:
             return Problem(Reason.TOPIC_NOT_FOUND, message)
         settings = {**topic.settings, MIRROR_SOURCE: topic.origin}
         try:
-            await calls.create_topic(self._mirror.target, topic.name, self.partition_count(topic), settings)
+            await create_topic(self._mirror.target, topic.name, self.partition_count(topic), settings)
             logger.info("%s: created in the target", topic.name)
         except RequestError as error:
             if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
@@ -352,7 +359,7 @@ class Topics:
                 # The target's current settings are the evidence that tombstones may be missing. The checkpoints must
                 # record that before the settings change, or the next copier could not tell.
                 await self._mirror.save(topic)
-            await calls.alter_settings(self._mirror.target, topic.name, changes)
+            await alter_settings(self._mirror.target, topic.name, changes)
             logger.info("%s: changed %s", topic.name, ", ".join(changes))
             self.rediscover(Side.TARGET)
 
@@ -374,7 +381,7 @@ class Topics:
             topic.accepted, topic.accepted_at = changes, now
         elif changes and now > topic.accepted_at + _APPLY_S:
             # The target accepted these changes earlier, but still has other values.
-            await calls.alter_settings(self._mirror.target, topic.name, changes)
+            await alter_settings(self._mirror.target, topic.name, changes)
             actual = ", ".join(f"{name}={(topic.target_settings or {})[name].value}" for name in changes)
             message = f"it applies {actual}; check the limits of the topic's tenant"
             raise RequestError(Side.TARGET, message, ErrorCode.POLICY_VIOLATION)
@@ -385,10 +392,10 @@ class Topics:
             return
         body = {
             "topics": [{"name": topic.name, "count": count, "assignments": None}],
-            "timeout": calls.ADMIN_TIMEOUT_MS,
+            "timeout": ADMIN_TIMEOUT_MS,
         }
         target.stale.set()
-        response = await target.send(ApiKey.CREATE_PARTITIONS, body, None, calls.ADMIN_TIMEOUT_S)
+        response = await target.send(ApiKey.CREATE_PARTITIONS, body, None, ADMIN_TIMEOUT_S)
         for result in response.results:
             # INVALID_PARTITIONS means that the metadata was stale.
             if result.error_code != ErrorCode.INVALID_PARTITIONS:

@@ -1,1 +1,6 @@
-"""Reads the records of partitions, for exports, Tables, mirrors, topic copies and requeues."""
+"""Reads the records of partitions, for exports, Tables, mirrors, topic copies and requeues (design section 8.3).
+
+    protocol_source ──▶ fetch ──▶ probes, batches
+
+The readers share these facts, and each has its own policy: an export fails, a Table stalls, and a mirror waits.
+"""

@@ -1,12 +1,12 @@
-"""Finds the batches of a Fetch response that a reader can trust. This module does no I/O.
+"""Finds the batches of a Fetch response that are intact and in order. This module does no I/O.
 
 A broker sends its files without verifying them, so a response can have a damaged batch. A reader takes the batches before
 the damage, and then fetches again. Repeated fetches of one offset make a Strandline broker verify and repair the batches
 there (design 6.7).
 
 A batch's checksum does not cover its offset. If a flipped bit turns the offset 2 into 1026, the batch seems to follow a
-gap that compaction has left, and a reader would skip the offsets up to 1025. Only the next batch or the high watermark
-can contradict such an offset.
+gap that compaction has left, and a reader would skip the offsets up to 1025. Only the neighbouring batches contradict such
+an offset. The first and the last batch of a response each lack a neighbour, so `probes` checks those if they are in doubt.
 """
 
 from __future__ import annotations
@@ -15,59 +15,97 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.wire.batch import crc_ok, iter_batches
+from strandline_broker.wire.batch import (
+    LENGTH_OFFSET,
+    LOG_OVERHEAD,
+    MAGIC,
+    MAGIC_OFFSET,
+    BatchHeader,
+    crc_ok,
+    iter_batches,
+    read_header,
+)
 from strandline_broker.wire.primitives import Buffer
-from strandline_cli.reading.source import check_format
 
 
-class _Batch(NamedTuple):
-    """A batch with a correct checksum."""
-
-    offsets: range
-    end_position: int
-    """Where the batch ends in the response, in bytes."""
-    follows_gap: bool
-    """Whether wanted offsets are missing before the batch."""
+class OldFormatError(DecodeError):
+    """The records have a message format from before Kafka 0.11."""
 
 
-def intact_batches(data: Buffer, wanted: range, high_watermark: int) -> Buffer:
-    """Return the trusted batches at the start of a response to a fetch of the offsets `wanted`.
+class LogOffsets(NamedTuple):
+    """What a successful fetch reports about a partition. These offsets can be older or newer than the records."""
 
-    Raises DecodeError if damage leaves no batch with a wanted offset.
+    log_start: int
+    stable_end: int
+    """The last stable offset."""
+    high_watermark: int
+
+
+class IntactBatches(NamedTuple):
+    """One or more consecutive batches at the start of a response."""
+
+    data: memoryview
+    first: BatchHeader
+    last: BatchHeader
+    is_last_in_doubt: bool
+    """Whether the last batch begins at an unexpected offset, and has no successor that confirms this offset."""
+
+
+def intact_batches(data: Buffer, offset: int, log: LogOffsets) -> IntactBatches | None:
+    """Return the batches before any damage in the response to a fetch of `offset`, or None if no batch is complete.
+
+    Raises DecodeError if damage leaves no batch that reaches `offset`.
     """
-    trusted: list[_Batch] = []
-    try:
-        for batch in _checked_batches(data, wanted.start, high_watermark):
-            previous_end = trusted[-1].offsets.stop if trusted else 0
-            if batch.offsets.start < previous_end:
-                del trusted[-1:]  # Either of the two batches may have the wrong offset.
-                raise DecodeError("the offsets of two batches overlap")
-            if previous_end >= wanted.stop:
-                return data[: trusted[-1].end_position]
-            trusted.append(batch)
-    except DecodeError:
-        if not trusted or trusted[-1].offsets.stop <= wanted.start:
-            raise
-    if not trusted:
-        return b""
-    can_advance_without_last = len(trusted) > 1 and trusted[-2].offsets.stop > wanted.start
-    if trusted[-1].follows_gap and can_advance_without_last:
-        trusted.pop()  # The next response begins with this batch, and may have a successor that confirms the gap.
-    return data[: trusted[-1].end_position]
-
-
-def _checked_batches(data: Buffer, start_offset: int, high_watermark: int) -> Iterator[_Batch]:
-    """Yield the complete batches. Raises DecodeError at the first one that is damaged in itself."""
     view = memoryview(data)
-    expected_offset = start_offset
-    check_format(view, 0)
-    for position, header in iter_batches(view):
-        end_position = position + header.size
-        if not crc_ok(view[position:end_position]):
-            raise DecodeError("a batch fails its checksum")
-        follows_gap = header.base_offset > expected_offset
-        if follows_gap and header.next_offset > high_watermark:
-            raise DecodeError("a batch has an offset beyond the end of the partition")
-        yield _Batch(range(header.base_offset, header.next_offset), end_position, follows_gap)
-        expected_offset = max(header.next_offset, start_offset)
-        check_format(view, end_position)
+    previous: BatchHeader | None = None
+    last: BatchHeader | None = None
+    size, expected_offset, is_last_in_doubt = 0, offset, False
+    try:
+        for header in checked_headers(view):
+            is_unexpected = header.base_offset != expected_offset
+            if is_unexpected:
+                if last is not None and header.base_offset < expected_offset:
+                    # Either of the two batches may have the wrong offset, so the earlier one is dropped too.
+                    size -= last.size
+                    last, is_last_in_doubt = previous, True
+                    raise DecodeError("its offsets overlap those of another batch")
+                _check_within_log(header, offset, log)
+            previous, last, is_last_in_doubt = last, header, is_unexpected
+            size += header.size
+            expected_offset = header.next_offset
+    except DecodeError:
+        if last is None or last.next_offset <= offset:
+            raise
+    if last is None:
+        return None
+    return IntactBatches(view[:size], read_header(view), last, is_last_in_doubt)
+
+
+def _check_within_log(header: BatchHeader, fetched_offset: int, log: LogOffsets) -> None:
+    if header.base_offset > fetched_offset and header.next_offset > log.high_watermark:
+        raise DecodeError("its offset is beyond the end of the partition")
+    if header.base_offset < 0 or header.next_offset <= min(log.log_start, fetched_offset):
+        raise DecodeError("its offset is before the start of the partition")
+
+
+def checked_headers(data: memoryview) -> Iterator[BatchHeader]:
+    """Yield the header of each complete batch. Raises DecodeError at a wrong checksum, length or format version."""
+    check_format(data, 0)
+    for position, header in iter_batches(data):
+        end = position + header.size
+        if not crc_ok(data[position:end]):
+            raise DecodeError("wrong checksum")
+        yield header
+        check_format(data, end)
+
+
+def check_format(data: Buffer, position: int) -> None:
+    """Raise DecodeError if the batch at `position` has another format than version 2."""
+    if position + MAGIC_OFFSET >= len(data) or data[position + MAGIC_OFFSET] == MAGIC:
+        return
+    batch = memoryview(data)[position:]
+    size = LOG_OVERHEAD + int.from_bytes(batch[LENGTH_OFFSET:LOG_OVERHEAD])
+    # The checksum does not cover the format version, so a correct checksum reveals a damaged version.
+    if batch[MAGIC_OFFSET] > MAGIC or crc_ok(batch[:size]):
+        raise DecodeError(f"format version {batch[MAGIC_OFFSET]}")
+    raise OldFormatError("a batch is damaged, or has the message format of Kafka 0.10 or older")

@@ -11,11 +11,11 @@ from contextlib import AbstractAsyncContextManager
 from typing import Final, NamedTuple, Protocol
 from uuid import UUID
 
-from strandline_broker.errors import DecodeError
-from strandline_broker.wire.batch import MAGIC, MAGIC_OFFSET, iter_batches
+from strandline_broker.wire.batch import iter_batches
 from strandline_broker.wire.primitives import Buffer
 from strandline_cli.errors import CommandError
 from strandline_cli.kafka.model import Extent
+from strandline_cli.reading.batches import check_format
 from strandline_cli.reading.gaps import Cause
 
 UNTIL_MARKER: Final = (1 << 63) - 1
@@ -127,9 +127,3 @@ def covered_offsets(data: Buffer, wanted: range) -> range:
             break
         check_format(data, position + header.size)
     return range(wanted.start, min(next_offset, wanted.stop))
-
-
-def check_format(data: Buffer, position: int) -> None:
-    """Raise DecodeError if the batch at `position` has another format than version 2."""
-    if position + MAGIC_OFFSET < len(data) and data[position + MAGIC_OFFSET] != MAGIC:
-        raise DecodeError("a batch is damaged, or has the message format of Kafka 0.10 or older")

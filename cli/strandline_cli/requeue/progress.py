@@ -13,16 +13,20 @@ and continues no later than there, as a consumer does (KIP-320).
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.apis import READ_APIS
+from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.connections import Connections
 from strandline_cli.kafka.errors import RequestError
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.calls import Committed
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import Side
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets, fetch_offsets
+from strandline_cli.kafka.requests.offsets import LATEST, list_offset, read_epoch_end
+from strandline_cli.kafka.retry import retry
+from strandline_cli.reading.protocol_source import RETRIES
 from strandline_cli.reading.source import Snapshot
-from strandline_cli.requeue.requests import failure, retry
+from strandline_cli.requeue.failures import failure
 
 
 def progress_group(group: str, queue: str) -> str:
@@ -34,7 +38,7 @@ class Progress:
     """The offsets of one progress group in the dead-letter topic of `snapshot`. All coroutines raise CommandError."""
 
     def __init__(self, connections: Connections, name: str, snapshot: Snapshot) -> None:
-        self._cluster = Cluster(Side.TARGET, connections, snapshot.cluster_id)
+        self._cluster = Cluster(connections, READ_APIS | {ApiKey.OFFSET_COMMIT}, snapshot.cluster_id)
         self._name = name
         self._snapshot = snapshot
 
@@ -44,14 +48,14 @@ class Progress:
         async def attempt() -> dict[int, int]:
             await self._refresh()
             keys = {(self._snapshot.topic, partition) for partition in self._snapshot.partitions}
-            commits = await calls.fetch_offsets(self._cluster, self._name, only=keys)
+            commits = await fetch_offsets(self._cluster, self._name, only=keys)
             return {
                 partition: await self._resume_offset(partition, commit)
                 for (_, partition), commit in commits.items()
             }
 
         try:
-            return await retry(attempt, self._refresh)
+            return await retry(self._cluster, RETRIES, attempt)
         except RequestError as error:
             raise failure(f"read the offsets of the group {self._name}", error) from None
 
@@ -62,11 +66,11 @@ class Progress:
         # and only the log end can reveal a truncation.
         match = re.fullmatch(rf"{snapshot.topic_id}:([0-9]{{1,9}})", commit.metadata)
         if match:
-            epoch_end = await calls.read_epoch_end(self._cluster, (snapshot.topic, partition), int(match[1]))
+            epoch_end = await read_epoch_end(self._cluster, (snapshot.topic, partition), int(match[1]))
             if epoch_end.end_offset >= 0:
                 offset = min(offset, epoch_end.end_offset)
         # The end is read again, because another run may have committed an offset beyond the snapshot's end.
-        log_end = await calls.list_offset(self._cluster, (snapshot.topic, partition), calls.LATEST)
+        log_end = await list_offset(self._cluster, (snapshot.topic, partition), LATEST)
         if offset > log_end:
             # The log was truncated at an unknown offset, so all letters are handled again.
             return snapshot.partitions[partition].extent.log_start
@@ -77,8 +81,9 @@ class Progress:
         snapshot = self._snapshot
         metadata = f"{snapshot.topic_id}:{snapshot.partitions[partition].leader_epoch}"
         offsets = {(snapshot.topic, partition): Committed(offset, metadata)}
+        attempt = partial(commit_offsets, self._cluster, self._name, offsets)
         try:
-            await retry(lambda: calls.commit_offsets(self._cluster, self._name, offsets), self._refresh)
+            await retry(self._cluster, RETRIES, attempt, self._refresh)
         except RequestError as error:
             # A coordinator rejects a commit from outside the group with this error while the group has members.
             has_members = error.code is ErrorCode.UNKNOWN_MEMBER_ID
@@ -86,5 +91,4 @@ class Progress:
             raise failure(f"commit the offsets of the group {self._name}", error, advice) from None
 
     async def _refresh(self) -> None:
-        # The second argument selects the topics to keep, and `bool` accepts every name.
-        await self._cluster.refresh([self._snapshot.topic], bool)
+        await self._cluster.refresh([self._snapshot.topic])

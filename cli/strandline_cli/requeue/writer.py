@@ -15,13 +15,13 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import NEXT_OFFSET, Record, build_batch
 from strandline_broker.wire.compression import Compression
+from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.connections import Connections
 from strandline_cli.kafka.errors import RequestError, check
-from strandline_cli.kafka.topic_router import TopicRouter
-from strandline_cli.reading.protocol_source import SIDE
-from strandline_cli.requeue.requests import failure, retry
+from strandline_cli.kafka.retry import retry
+from strandline_cli.reading.protocol_source import RETRIES
+from strandline_cli.requeue.failures import failure
 
-_VERSIONS: Final = {ApiKey.METADATA: range(8, 13), ApiKey.PRODUCE: range(7, 12)}
 _COMMIT_TIMEOUT_MS: Final = 20_000
 """How long the leader may wait for its replicas."""
 _TIMEOUT_S: Final = 30.0
@@ -33,7 +33,7 @@ class JobWriter:
     """Writes to one queue. Call `open` first. All coroutines raise CommandError."""
 
     def __init__(self, connections: Connections, queue: str, clock: Clock) -> None:
-        self._router = TopicRouter(SIDE, connections, _VERSIONS)
+        self._cluster = Cluster(connections, {ApiKey.METADATA, ApiKey.PRODUCE})
         self._queue = queue
         self._clock = clock
         self.partition_count = 0
@@ -41,18 +41,13 @@ class JobWriter:
     async def open(self) -> None:
         """Read the queue's metadata."""
         try:
-            await retry(self._refresh, self._refresh)
+            await retry(self._cluster, RETRIES, self._refresh)
         except RequestError as error:
             raise failure(f"find {self._queue}", error) from None
 
     async def _refresh(self) -> None:
-        # The second argument selects the topics to keep, and `bool` accepts every name.
-        await self._router.refresh([self._queue], bool)
-        if self._queue in self._router.topic_errors:
-            raise self._router.topic_errors[self._queue]
-        if self._queue not in self._router.topics:
-            raise RequestError(SIDE, "the topic does not exist", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        self.partition_count = len(self._router.topics[self._queue].leaders)
+        await self._cluster.refresh([self._queue])
+        self.partition_count = len(self._cluster.require_topic(self._queue).leaders)
 
     async def write(self, partition: int, jobs: Sequence[Record], on_written: Callable[[int], None]) -> None:
         """Append jobs to a partition of the queue, in their order.
@@ -102,8 +97,8 @@ class JobWriter:
         }
 
         async def attempt() -> None:
-            leader = self._router.leader((self._queue, partition))
-            response = await self._router.send(ApiKey.PRODUCE, body, leader.broker, _TIMEOUT_S)
-            check(SIDE, response.responses[0].partition_responses[0])
+            leader = self._cluster.leader((self._queue, partition))
+            response = await self._cluster.send(ApiKey.PRODUCE, body, leader.broker, _TIMEOUT_S)
+            check(self._cluster.side, response.responses[0].partition_responses[0])
 
-        await retry(attempt, self._refresh)
+        await retry(self._cluster, RETRIES, attempt, self._refresh)

@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
@@ -45,6 +46,7 @@ from strandline_cli.restore.source import (
     source_of,
 )
 from strandline_cli.restore.target import SourceChangedError
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.bucket_spec import url_of
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, cluster_state_name
@@ -55,14 +57,7 @@ from strandline_cluster.restore_status import (
     RestorePhase,
     RestoreStatus,
 )
-from strandline_cluster.store import (
-    ClusterStore,
-    Conflict,
-    Invalid,
-    Operation,
-    StoreError,
-    Unavailable,
-)
+from strandline_cluster.store import ClusterStore, Conflict, Invalid, Operation, StoreError, Unavailable
 from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
 from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.restore.lineage import StoredCluster
@@ -121,7 +116,7 @@ async def open_source(
 
 async def run_restore(platform: Platform, cluster_name: str) -> None:
     """Return when the Cluster no longer waits for a restore. Every expected error is reported and retried."""
-    delay_s = FIRST_RETRY_S
+    backoff = Backoff(random.SystemRandom(), first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
     while True:
         try:
             cluster, state = await _read_cluster_and_state(platform.store, cluster_name)
@@ -130,8 +125,7 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
             is_finished = await Attempt(platform, cluster, state).run()
             if is_finished:
                 return
-            await _wait_for_change(platform.store, cluster, delay_s)
-            delay_s = min(2 * delay_s, LONGEST_RETRY_S)
+            await _wait_for_change(platform.store, cluster, backoff.next_s())
         except StoreError as error:
             logger.warning("the restore cannot use the cluster store, retrying: %s", error)
             await asyncio.sleep(FIRST_RETRY_S)

@@ -21,22 +21,19 @@ The follower has nothing to do with a follower replica in Kafka's replication.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import itertools
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.errors import ErrorCode
 from strandline_broker.seams.clock import Clock
-from strandline_broker.wire.batch import iter_batches
-from strandline_cli.kafka import reads
-from strandline_cli.kafka.errors import RequestError, check
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.reading.batches import intact_batches
-from strandline_cli.reading.source import Abort, Slice, covered_offsets
+from strandline_cli.kafka.cluster import Cluster, for_each
+from strandline_cli.kafka.errors import RequestError, result_of
+from strandline_cli.kafka.requests.configs import topic_settings
+from strandline_cli.kafka.requests.offsets import list_ranges, read_extents
+from strandline_cli.reading.fetch import Batches, Damaged, Empty, Failed, Fetched, fetch_round
+from strandline_cli.reading.source import Slice
 from strandline_cli.table import history, losses
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position
@@ -45,13 +42,6 @@ from strandline_cluster.model.table import OpenTransaction, TableProblem, TableR
 
 GRACE_S: Final = 15.0
 """How long requests may fail, as during an election, before that is a problem."""
-_ROUND_BYTES: Final = 8 << 20
-"""The bytes that one round requests. They are divided evenly among the leaders that it fetches from."""
-_LEADERS_PER_ROUND: Final = 8
-"""This and the next limit leave the remaining partitions to later rounds."""
-_PARTITIONS_PER_FETCH: Final = 256
-_BACKLOG_WAIT_MS: Final = 500
-"""How long a fetch waits for records that are known to exist. The leader may have to read them from its bucket."""
 _SETTINGS_INTERVAL_S: Final = 60.0
 """How often the topic's settings are read while nothing depends on them."""
 _SETTINGS_AGE_S: Final = 10.0
@@ -224,11 +214,11 @@ class Follower:
                 state.verified_epoch = None
             return False
         self._metadata_failure = None
-        for number, row in responses.items():
+        for number, result in responses.items():
             if number not in self._partitions or self._partitions[number].verified_epoch is None:
                 continue  # The new metadata has removed the partition, or has ended its verification.
             try:
-                await self._add_to_backlog(number, row, requested_ms)
+                await self._add_to_backlog(number, result, requested_ms)
             except RequestError as error:
                 self._record_failure(number, error)
         self._raise_losses()
@@ -259,12 +249,8 @@ class Follower:
         Raises RequestError, DivergedError, and ProblemError if the topic was deleted and created again.
         """
         cluster = self._cluster
-        await cluster.refresh([self._topic], bool)
-        if self._topic in cluster.topic_errors:
-            raise cluster.topic_errors[self._topic]
-        topic = cluster.topics.get(self._topic)
-        if topic is None:
-            raise RequestError(cluster.side, "the topic does not exist", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        await cluster.refresh([self._topic])
+        topic = cluster.require_topic(self._topic)
         if self.topic_id not in (None, topic.id_text):
             for state in self._partitions.values():
                 state.high_watermark = None
@@ -310,24 +296,20 @@ class Follower:
         ]
         if not keys:
             return
-        ranges = await reads.list_ranges(self._cluster, keys)
+        ranges = await list_ranges(self._cluster, keys)
         diverged: list[int] = []
 
         async def verify(key: tuple[str, int]) -> None:
             _, number = key
-            readable = ranges[key]
-            if isinstance(readable, RequestError):
-                self._record_failure(number, readable)
-                return
             try:
-                is_continued = await self._verify(number, readable)
+                is_continued = await self._verify(number, result_of(ranges[key]))
             except RequestError as error:
                 self._record_failure(number, error)
                 return
             if not is_continued:
                 diverged.append(number)
 
-        await calls.for_each(keys, verify)
+        await for_each(keys, verify)
         if diverged:
             raise DivergedError(diverged)
         self._raise_losses()
@@ -364,15 +346,9 @@ class Follower:
         """Return the true log start. It is below the readable offsets if the cluster's bucket has lost objects."""
         if readable.start == 0:
             return 0
-        position = self._fetch_position(number, readable.stop)
-        broker = self._cluster.leader(position.key).broker
-        # Only a Fetch response reports the true log start. This fetch asks for one byte, and does not wait.
-        rows = await reads.fetch(self._cluster, broker, [position], 1, 0)
-        row = rows.get(position.key)
-        if row is None:
-            raise RequestError(self._cluster.side, "the broker throttles this client")
-        check(self._cluster.side, row)
-        return int(row.log_start_offset)
+        key = (self._topic, number)
+        extents = await read_extents(self._cluster, {key: readable})
+        return result_of(extents[key]).log_start
 
     async def agrees_with(self, checkpoint: Checkpoint) -> bool:
         """Return whether all logs continue an earlier checkpoint. Raises RequestError."""
@@ -380,10 +356,9 @@ class Follower:
         if history.missing_partitions(checkpoint.positions, present):
             return False
         keys = [(self._topic, number) for number in checkpoint.positions if number in present]
-        ranges = await reads.list_ranges(self._cluster, keys)
-        for key, readable in ranges.items():
-            if isinstance(readable, RequestError):
-                raise readable
+        ranges = await list_ranges(self._cluster, keys)
+        for key, result in ranges.items():
+            readable = result_of(result)
             _, number = key
             is_continued = await history.continues(self._cluster, key, checkpoint.positions[number], readable)
             if not is_continued:
@@ -392,94 +367,57 @@ class Follower:
 
     # -- records -----------------------------------------------------------------------------------------------------
 
-    def _fetch_position(self, number: int, offset: int) -> reads.Position:
-        key = self._topic, number
-        return reads.Position(
-            key, self._cluster.topics[self._topic].id, self._cluster.leader(key).epoch, offset
-        )
-
-    async def _fetch_round(self) -> dict[int, Any]:
-        """Fetch from some leaders concurrently, and return each partition's entry (its *row*) in the Fetch responses."""
-        verified = [
-            (self._topic, number)
-            for number, state in self._partitions.items()
-            if state.verified_epoch is not None
-        ]
-        leaders = list(itertools.islice(reads.by_leader(self._cluster, verified).items(), _LEADERS_PER_ROUND))
-        fetches = []
-        for broker, keys in leaders:
-            numbers = [number for _, number in keys[:_PARTITIONS_PER_FETCH]]
-            fetches.append(self._fetch(broker, numbers, _ROUND_BYTES // len(leaders)))
-        rows: dict[int, Any] = {}
-        for response in await asyncio.gather(*fetches):
-            rows |= response
-        return rows
-
-    async def _fetch(self, broker: int, numbers: list[int], max_bytes: int) -> dict[int, Any]:
-        """Fetch partitions from one leader, and return their rows. A failure is recorded instead of raised."""
-        positions = self.positions
-        wanted = [self._fetch_position(number, positions[number].next_offset) for number in numbers]
-        lagging = [number for number in numbers if self._partitions[number].has_unfetched_records]
-        wait_ms = _BACKLOG_WAIT_MS if lagging else 0
-        try:
-            rows = await reads.fetch(self._cluster, broker, wanted, max_bytes, wait_ms, committed=True)
-        except RequestError as error:
-            for number in numbers:
-                self._record_failure(number, error)
-            return {}
-        is_response_empty = not any(row.records or row.error_code for row in rows.values())
-        if is_response_empty:
-            # These partitions have records that the leader does not return. They stay verified, and are fetched again.
-            for number in lagging:
-                state = self._partitions[number]
+    async def _fetch_round(self) -> dict[int, Fetched]:
+        """Fetch once from the verified partitions."""
+        offsets = {
+            number: position.next_offset
+            for number, position in self.positions.items()
+            if self._partitions[number].verified_epoch is not None
+        }
+        lagging = {number for number in offsets if self._partitions[number].has_unfetched_records}
+        results: dict[int, Fetched] = {}
+        for response in await fetch_round(self._cluster, self._topic, offsets, lagging):
+            results |= response
+            if all(isinstance(result, Empty) for result in response.values()):
+                # These partitions have records that the leader does not return. They stay verified, and are fetched again.
                 no_records = RequestError(self._cluster.side, "the leader returns no records")
-                state.failure = self._next_failure(state.failure, no_records)
-        return {number: rows[self._topic, number] for number in numbers if (self._topic, number) in rows}
+                for number in lagging.intersection(response):
+                    state = self._partitions[number]
+                    state.failure = self._next_failure(state.failure, no_records)
+        return results
 
-    async def _add_to_backlog(self, number: int, row: Any, requested_ms: int) -> None:
-        """Add the records in a partition's Fetch response to the backlog. Raises RequestError.
+    async def _add_to_backlog(self, number: int, result: Fetched, requested_ms: int) -> None:
+        """Add a partition's fetched records to the backlog. Raises RequestError.
 
         If records are missing from the response, the loss is recorded instead. `requested_ms` is the time before the
         fetch was sent. A partition that reaches its end has every tombstone that was written until then.
         """
-        check(self._cluster.side, row)
+        if isinstance(result, Damaged | Failed):
+            raise result.error
+        log = result.log
+        if log is None:
+            return
         state = self._partitions[number]
         assert state.position is not None, "only verified partitions are fetched"
-        state.high_watermark, state.stable_end = row.high_watermark, row.last_stable_offset
+        state.high_watermark, state.stable_end = log.high_watermark, log.stable_end
         if state.first_stable_end is None:
-            state.first_stable_end = row.last_stable_offset
+            state.first_stable_end = log.stable_end
         if state.position.last_batch is None:
             # The table has no record of this partition, so it needs none of the tombstones that are already gone.
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
-        slice_ = self._slice_of(number, state.position.next_offset, row)
-        if slice_.offsets:
-            loss = await self._find_loss(slice_, state.position, row.last_stable_offset)
+        if isinstance(result, Batches):
+            slice_ = Slice(number, result.data, result.offsets, result.aborts)
+            loss = await self._find_loss(slice_, state.position, log.stable_end)
             if loss is not None:
                 self._losses.append(loss)
                 return
             state.position = self.backlog.add(slice_, state.position)
         if not state.has_unfetched_records:
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
-        if slice_.offsets or not state.has_unfetched_records:
+        if isinstance(result, Batches) or not state.has_unfetched_records:
             state.failure = None
             # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             self._partitions[number] = self._partitions.pop(number)
-
-    def _slice_of(self, number: int, offset: int, row: Any) -> Slice:
-        """Return a response's intact batches from `offset` on. Raises RequestError for damaged or deleted records."""
-        unread = range(offset, reads.MAX_OFFSET)
-        try:
-            data = intact_batches(row.records or b"", unread, row.high_watermark)
-            offsets = covered_offsets(data, unread)
-            first_offset = next((header.base_offset for _, header in iter_batches(data)), offset)
-        except DecodeError as error:
-            raise RequestError(self._cluster.side, f"at offset {offset}, {error}") from None
-        if offset < min(first_offset, row.log_start_offset):
-            raise RequestError(
-                self._cluster.side, f"offset {offset} was deleted", ErrorCode.OFFSET_OUT_OF_RANGE
-            )
-        aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
-        return Slice(number, data, offsets, aborts)
 
     async def _find_loss(self, slice_: Slice, position: Position, stable_end: int) -> losses.Loss | None:
         """Return the first gap in a slice's offsets that is neither harmless compaction nor accepted by the spec."""
@@ -504,10 +442,7 @@ class Follower:
         """Return the topic's settings, from the cache unless it is older than `_SETTINGS_AGE_S`. Raises RequestError."""
         now = self._clock.monotonic()
         if self._settings_read_at is None or now - self._settings_read_at > _SETTINGS_AGE_S:
-            settings_by_topic = await calls.describe_settings(self._cluster, [self._topic])
-            settings = settings_by_topic[self._topic]
-            if isinstance(settings, RequestError):
-                raise settings
+            settings = await topic_settings(self._cluster, self._topic)
             self._settings = {name: setting.value for name, setting in settings.items()}
             self._settings_read_at = now
         return self._settings

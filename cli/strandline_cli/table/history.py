@@ -5,8 +5,7 @@ next offset then succeeds without any sign of that. So the table's checkpoint ke
 was read: its offsets, leader epoch, record count and CRC. The log *continues* the table if it still has that batch.
 
 Retention or compaction may have removed or changed the batch, so the comparison can be inconclusive. The leader is then
-asked where the batch's leader epoch ends in the current log. A mirror has the same problem, so the final decision uses
-its rules (`strandline_cli.mirror.rules`).
+asked where the batch's leader epoch ends in the current log.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from strandline_broker.wire import batch
+from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.model import Key
-from strandline_cli.mirror import calls, rules
-from strandline_cli.mirror.checkpoint import Checkpoint as MirrorCheckpoint
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.rules import Comparison
+from strandline_cli.kafka.requests.offsets import read_epoch_end
+from strandline_cli.reading.history import Comparison, find_common_end
+from strandline_cli.reading.probes import read_batch
 from strandline_cli.table.checkpoint import BatchDigest, Position
 
 
@@ -58,12 +57,14 @@ async def continues(cluster: Cluster, key: Key, position: Position, readable: ra
         return True
     header = None
     if digest.last_offset in readable:
-        data = await calls.read_batch(cluster, cluster.topics[topic], key, digest.last_offset)
+        data = await read_batch(cluster, cluster.topics[topic], key, digest.last_offset)
         header = None if data is None else batch.read_header(data)
-    evidence = rules.Evidence(digest.last_offset + 1, readable.stop, compare(digest, header))
-    if evidence.comparison is Comparison.UNKNOWN and digest.leader_epoch >= 0:
+    comparison = compare(digest, header)
+    if comparison is not Comparison.UNKNOWN:
+        return comparison is Comparison.SAME
+    common_end = readable.stop
+    if digest.leader_epoch >= 0:
         # The batch proves nothing, so the end of its leader epoch in the current log must decide.
-        epoch_end = await calls.read_epoch_end(cluster, key, digest.leader_epoch)
-        evidence = evidence._replace(epoch_end=epoch_end)
-    stored = MirrorCheckpoint(epoch=digest.leader_epoch, epoch_start=digest.base_offset)
-    return rules.check_history(topic, stored, evidence) is None
+        epoch_end = await read_epoch_end(cluster, key, digest.leader_epoch)
+        common_end = find_common_end(common_end, digest.leader_epoch, digest.base_offset, epoch_end)
+    return common_end > digest.last_offset

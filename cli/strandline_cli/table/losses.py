@@ -17,8 +17,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from strandline_broker.wire.batch import NO_PRODUCER_ID, iter_batches
-from strandline_cli.mirror.rules import may_lack_tombstones
 from strandline_cli.reading.gaps import Cause
+from strandline_cli.reading.history import may_lack_tombstones
 from strandline_cli.reading.source import Slice
 from strandline_cli.table.checkpoint import Position
 from strandline_cli.table.errors import ProblemError

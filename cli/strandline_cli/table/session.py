@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import collections
 import logging
+import random
 import threading
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -40,6 +41,7 @@ from strandline_cli.table.follower import DivergedError
 from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.source import Source
 from strandline_cli.table.values import ValueDecoder
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.model.table import (
     LastErrors,
     NoteReason,
@@ -339,7 +341,7 @@ class Session:
 
     def _commit_with_retries(self, commit: Commit) -> None:
         """Repeat a commit until its outcome is known. Raises SupersededError, and ProblemError if the writer gives up."""
-        pause_s = IDLE_PAUSE_S
+        backoff = Backoff(random.SystemRandom(), first_s=IDLE_PAUSE_S, cap_s=_MAX_COMMIT_PAUSE_S)
         failure: ProblemError | None = None
         while True:
             try:
@@ -357,8 +359,7 @@ class Session:
                         raise
                     self._problem = error.problem
                     self._publish()
-                self._stop.wait(pause_s)
-                pause_s = min(2 * pause_s, _MAX_COMMIT_PAUSE_S)
+                self._stop.wait(backoff.next_s())
                 continue
             if outcome is Outcome.COMMITTED:
                 return

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import bisect
-import random
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from pyiceberg.table.metadata import TableMetadata
@@ -18,12 +18,13 @@ from pyiceberg.table.snapshots import Snapshot
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.seams.clock import Clock
-from strandline_broker.seams.local_network import LocalNetwork
-from strandline_cli.kafka.connections import Connections
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.kafka.apis import READ_APIS
+from strandline_cli.kafka.cluster import Cluster
+from strandline_cli.kafka.connections import open_connections
 from strandline_cli.kafka.errors import RequestError
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.cluster import Cluster
-from strandline_cli.mirror.errors import Side
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets
+from strandline_cli.kafka.retry import RetryPolicy, retry
 from strandline_cli.table import lineage
 from strandline_cli.table.access import Access
 from strandline_cli.table.checkpoint import KEY, Checkpoint
@@ -32,6 +33,7 @@ from strandline_cli.table.follower import DivergedError, Follower
 from strandline_cluster.model.table import TableReason, TableSpec
 
 _COORDINATOR_MOVED: Final = (ErrorCode.NOT_COORDINATOR, ErrorCode.NETWORK_EXCEPTION)
+_ONE_RETRY: Final = RetryPolicy(timeout_s=0, codes=_COORDINATOR_MOVED, min_attempts=2)
 
 
 async def commit_group_offsets(cluster: Cluster, spec: TableSpec, offsets: Mapping[int, int]) -> str | None:
@@ -40,15 +42,9 @@ async def commit_group_offsets(cluster: Cluster, spec: TableSpec, offsets: Mappi
     The writer never resumes from these offsets, because the table has its own checkpoint. They exist so that tools
     which monitor consumer lag also cover the table.
     """
-    committed = {(spec.topic, partition): calls.Committed(offset) for partition, offset in offsets.items()}
+    committed = {(spec.topic, partition): Committed(offset) for partition, offset in offsets.items()}
     try:
-        try:
-            await calls.commit_offsets(cluster, spec.group, committed)
-        except RequestError as error:
-            if error.code not in _COORDINATOR_MOVED:
-                raise
-            # The failure has made `cluster` forget the coordinator, so this attempt finds the current one.
-            await calls.commit_offsets(cluster, spec.group, committed)
+        await retry(cluster, _ONE_RETRY, partial(commit_offsets, cluster, spec.group, committed))
     except RequestError as error:
         is_denied = error.code is ErrorCode.GROUP_AUTHORIZATION_FAILED
         next_step = "the user needs the permission Read on that group" if is_denied else "the writer retries"
@@ -65,12 +61,8 @@ class Source:
     def __init__(self, spec: TableSpec, access: Access, clock: Clock, checkpoint: Checkpoint | None) -> None:
         self._spec = spec
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        self._connections = Connections(
-            "cluster", access.source, LocalNetwork(), clock, random.SystemRandom()
-        )
-        # The client is borrowed from the mirror, which may commit offsets only to its target. This cluster is the
-        # table's source, but it must count as a target to receive the group's offsets.
-        self._cluster = Cluster(Side.TARGET, self._connections)
+        self._connections = open_connections(access.source)
+        self._cluster = Cluster(self._connections, READ_APIS | {ApiKey.OFFSET_COMMIT})
         self.follower = Follower(self._cluster, clock, spec, checkpoint)
 
     def close(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import random
 import threading
 from collections.abc import Callable
 from contextlib import closing
@@ -21,6 +22,7 @@ from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cli.table.session import REPORT_INTERVAL_S, Job, Session
 from strandline_cli.table.source import Source
 from strandline_cli.table.values import ValueDecoder
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableStatus
 
 logger = logging.getLogger(__name__)
@@ -69,7 +71,7 @@ class _Writer:
         self._report = report
         self._status = TableStatus()
         """The last reported status."""
-        self._pause_s = FIRST_PAUSE_S
+        self._backoff = Backoff(random.SystemRandom(), first_s=FIRST_PAUSE_S, cap_s=MAX_PAUSE_S)
 
     def run(self) -> TableStatus:
         """Run sessions until the writer is stopped or, with `once`, is finished. Return the last status."""
@@ -113,8 +115,7 @@ class _Writer:
     def _pause(self) -> None:
         """Wait longer after each problem in a row, and keep reporting."""
         clock = self._job.clock
-        deadline = clock.monotonic() + self._pause_s
-        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S)
+        deadline = clock.monotonic() + self._backoff.next_s()
         while True:
             remaining_s = deadline - clock.monotonic()
             if remaining_s <= 0:
@@ -128,7 +129,7 @@ class _Writer:
         """Report a status, and log what has changed. A status without a problem also resets the pause."""
         previous, self._status = self._status, status
         if status.problem is None:
-            self._pause_s = FIRST_PAUSE_S
+            self._backoff.reset()
             if previous.problem is not None:
                 logger.info("writing %s again", self._job.spec.table)
         else:

@@ -12,8 +12,8 @@ from tests.harness.trio import patch_spec
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands.topic_copy import copy_topic
+from strandline_cli.kafka.requests.access import describe_acls
 from strandline_cli.mirror import acls, rules
-from strandline_cli.mirror.acls import describe_acls
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason

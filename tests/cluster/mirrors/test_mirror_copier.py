@@ -18,7 +18,10 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.group_lag import GroupLags
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands import mirror as commands
-from strandline_cli.mirror import calls, groups, report
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets
+from strandline_cli.kafka.requests.offsets import EARLIEST
+from strandline_cli.mirror import groups, report
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason, TopicState
@@ -56,7 +59,7 @@ def test_a_migration_keeps_offsets_transactions_and_groups(tmp_path):
             await both.until(lambda status: status.promoted)
             assert 10 <= now() - last_write < 13
             assert await target.read(ORDERS) == await source.read(ORDERS)
-            assert await target.offset(ORDERS, calls.EARLIEST) == 1
+            assert await target.offset(ORDERS, EARLIEST) == 1
             assert await target.committed("shop.billing") == {(ORDERS, 0): 7}
             assert await target.committed("cut-over") == {(ORDERS, 0): 7, (ORDERS, 1): 0}
             assert await target.produce(ORDERS, b"new") == ErrorCode.NONE
@@ -85,13 +88,9 @@ def test_a_forced_promotion_reports_the_last_known_lag_after_a_restart_without_t
             await both.copied(1, 0)
             await both.kill()
             # An old batch can be larger than the current limit.
-            await source.retry(
-                lambda client: calls.alter_settings(client, ORDERS, {"max.message.bytes": "9000"})
-            )
+            await source.retry(lambda client: alter_settings(client, ORDERS, {"max.message.bytes": "9000"}))
             await source.produce(ORDERS, b"x" * 500, b"y", partition=1)
-            await source.retry(
-                lambda client: calls.alter_settings(client, ORDERS, {"max.message.bytes": "200"})
-            )
+            await source.retry(lambda client: alter_settings(client, ORDERS, {"max.message.bytes": "200"}))
             await both.start()
             assert "raise max.message.bytes" in await both.problem(Reason.TARGET_REJECTED)
             await source.produce(ORDERS, b"the other partition continues")
@@ -197,7 +196,7 @@ def test_settings_partitions_and_the_log_start_follow_the_source(tmp_path):
             assert settings["unclean.leader.election.enable"] == "false"
 
             await source.delete_records(ORDERS, 2)
-            await source.retry(lambda client: calls.alter_settings(client, ORDERS, {"retention.ms": "-1"}))
+            await source.retry(lambda client: alter_settings(client, ORDERS, {"retention.ms": "-1"}))
             more = {"topics": [{"name": ORDERS, "count": 2, "assignments": None}], "timeout": 20_000}
             await source.ask(ApiKey.CREATE_PARTITIONS, 3, more)
             await target.crash()
@@ -205,7 +204,7 @@ def test_settings_partitions_and_the_log_start_follow_the_source(tmp_path):
             await both.copied(3, 0)
             await asyncio.sleep(10)
             assert (await target.settings(ORDERS))["retention.ms"] == "-1"
-            assert await target.offset(ORDERS, calls.EARLIEST) == 2
+            assert await target.offset(ORDERS, EARLIEST) == 2
 
     run(scenario())
 
@@ -244,7 +243,7 @@ def test_the_copier_only_reports_what_a_topic_in_git_needs(tmp_path):
             await patch_spec(target.made.store, CLUSTER, "test", "kafkaAdmin", "CreatedByKafka")
             await target.made.create_topic(ORDERS, 1, planned.settings)
             await leads(target.broker, ORDERS)
-            await source.retry(lambda client: calls.alter_settings(client, ORDERS, {"retention.ms": "-1"}))
+            await source.retry(lambda client: alter_settings(client, ORDERS, {"retention.ms": "-1"}))
             await both.start(PROMOTE)
             assert "retention.ms=-1" in await both.problem(Reason.SETTINGS_DIFFER)
             assert "set mirror.promoted" in await both.problem(Reason.PROMOTION_NOT_APPLIED)
@@ -302,7 +301,7 @@ def test_a_request_can_be_cancelled_beside_a_promoted_and_a_new_topic(tmp_path):
             assert await request(ORDERS, cancel=True) == {ORDERS}, "nothing was requested"
             await request("shop.", cancel=False)
             promoted = {"mirror.promoted": "true"}
-            await both.target.retry(lambda client: calls.alter_settings(client, "shop.done", promoted))
+            await both.target.retry(lambda client: alter_settings(client, "shop.done", promoted))
             await both.source.create("shop.new")
             assert await request("shop.", cancel=True) == {ORDERS}
             assert (ORDERS, 0) not in await both.target.committed("cut-over.state")
@@ -349,13 +348,13 @@ def test_unchanged_offsets_do_not_expire_in_a_standby(tmp_path, monkeypatch):
             await both.source.create(ORDERS)
             await both.source.produce(ORDERS, b"a")
             await both.source.commit("shop.idle", ORDERS, 1)
-            with mock.patch.object(calls, "commit_offsets", wraps=calls.commit_offsets) as commit:
+            with mock.patch.object(groups, "commit_offsets", wraps=commit_offsets) as commit:
                 await both.start()
                 await eventually(lambda: both.target.committed("shop.idle"), bool)
                 commit.reset_mock()
                 await asyncio.sleep(12)
             sent = [call.args[2] for call in commit.mock_calls if call.args[1] == "shop.idle"]
-            assert sent == [{(ORDERS, 0): calls.Committed(1)}]
+            assert sent == [{(ORDERS, 0): Committed(1)}]
 
     run(scenario())
 

@@ -10,7 +10,8 @@ from tests.harness.trio import patch_spec
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.commands import mirror as commands
-from strandline_cli.mirror import calls, offsets, report
+from strandline_cli.kafka.requests.offsets import EARLIEST
+from strandline_cli.mirror import offsets, report
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
 from strandline_cluster.model import CLUSTER
@@ -37,7 +38,7 @@ def test_records_that_were_purged_from_a_compacted_topic_are_deleted(tmp_path):
             await copy_and_purge(both)
             await both.start(PROMOTE)
             (topic,) = (await both.until(lambda status: status.promoted)).topics
-            assert (await both.target.offset(ORDERS, calls.EARLIEST), topic.differences) == (2, ())
+            assert (await both.target.offset(ORDERS, EARLIEST), topic.differences) == (2, ())
 
     run(scenario())
 

@@ -8,7 +8,8 @@ import pytest
 from tests.harness.in_process import run
 from tests.harness.mirrors import SPEC, Pair, pair
 
-from strandline_cli.mirror import calls
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.mirror import promotion
 from strandline_cli.mirror.spec import Selector
 from strandline_cli.mirror.status import Reason
 
@@ -77,13 +78,12 @@ def test_records_that_arrive_just_before_the_setting_stay_and_are_reported_as_no
     async def scenario():
         async with pair(tmp_path) as both:
             append_second_record = await start_other_copier(both)
-            alter_settings = calls.alter_settings
 
             async def append_first(*arguments):
                 await append_second_record()
                 await alter_settings(*arguments)
 
-            with mock.patch.object(calls, "alter_settings", append_first):
+            with mock.patch.object(promotion, "alter_settings", append_first):
                 await both.start(FORCE)
                 assert "offsets 1 to 1" in await both.problem(Reason.SOURCE_STILL_WRITTEN)
             assert await both.target.read(ORDERS) == await both.source.read(ORDERS)

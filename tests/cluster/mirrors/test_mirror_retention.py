@@ -10,7 +10,8 @@ from tests.harness.mirrors import SHOP, SPEC, pair
 
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.wire import batch
-from strandline_cli.mirror import calls, offsets, rules
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.mirror import offsets, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.plan import make_plan
 from strandline_cli.mirror.spec import Selector
@@ -30,7 +31,7 @@ async def copy_old_record(both, age_days):
 
 async def set_retention(site, days):
     settings = {"retention.ms": str(days * DAY_MS)}
-    await site.retry(lambda client: calls.alter_settings(client, ORDERS, settings))
+    await site.retry(lambda client: alter_settings(client, ORDERS, settings))
 
 
 async def expire_in_target(both):

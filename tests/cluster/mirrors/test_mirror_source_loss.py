@@ -13,8 +13,7 @@ from tests.harness.trio import TOPIC
 
 from strandline_broker.tiering.scrub import LOSSES_INTERVAL_S
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.cluster import _READS
+from strandline_cli.kafka.requests.offsets import EARLIEST
 from strandline_cli.mirror.spec import MirrorSpec, Selector
 from strandline_cli.mirror.status import Reason
 
@@ -42,11 +41,11 @@ def test_a_standby_keeps_the_records_that_the_sources_bucket_has_lost(tmp_path):
                 await until(lambda: partition.earliest_offset > 0)
                 await both.start(MirrorSpec((Selector(TOPIC),)))
                 await asyncio.sleep(7)
-                assert await target.offset(TOPIC, calls.EARLIEST) == 0
+                assert await target.offset(TOPIC, EARLIEST) == 0
                 both.copier.update(MirrorSpec((Selector(TOPIC),), promote=(Selector(TOPIC),)))
                 (difference,) = (await both.until(lambda status: status.promoted)).topics[0].differences
                 assert "the source has lost offsets 0 to" in difference
-                assert await target.offset(TOPIC, calls.EARLIEST) == 0
+                assert await target.offset(TOPIC, EARLIEST) == 0
                 await both.kill()
 
     run(scenario())
@@ -107,7 +106,7 @@ def test_a_mirror_waits_for_unavailable_records_instead_of_calling_them_deleted(
             bucket.objects.update(lost)
             await asyncio.sleep(LOSSES_INTERVAL_S)
             await both.copied(30)
-            assert await both.target.offset(TOPIC, calls.EARLIEST) == 0
+            assert await both.target.offset(TOPIC, EARLIEST) == 0
 
     run(scenario())
 
@@ -119,9 +118,9 @@ def test_a_recreated_topic_without_an_id_does_not_shorten_the_retention(tmp_path
             source, name = both.source, "shop.orders"
             await source.create(name)
             await source.produce(name, b"a")
-            # The target has its own copy of the table of versions.
             first_copier, second_copier = both.new_copier(), both.new_copier()
-            monkeypatch.setitem(_READS, ApiKey.METADATA, range(8, 9))
+            for copier in (first_copier, second_copier):
+                monkeypatch.setitem(copier.mirror.source._versions, ApiKey.METADATA, range(8, 9))
             await both.run(first_copier)
             await both.copied(1)
             await source.alter(name, {"retention.ms": "-1"})

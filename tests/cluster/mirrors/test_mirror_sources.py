@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -11,12 +12,16 @@ from tests.harness.mirrors import pair
 
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.append_mirrored import AppendMirroredRequest
 from strandline_cli.commands.topic_copy import copy_topic
 from strandline_cli.errors import CommandError
-from strandline_cli.mirror import calls, cluster, records
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets
+from strandline_cli.kafka.requests.records import fetch_rows
+from strandline_cli.mirror import records
 from strandline_cli.mirror.errors import Side
 from strandline_cli.mirror.status import Reason
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
+from strandline_cli.reading import fetch, probes
 
 ORDERS = "shop.orders"
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
@@ -29,10 +34,9 @@ def test_a_topic_without_an_id_is_copied_and_may_get_one(tmp_path, monkeypatch):
             for name in names:
                 await source.create(name)
                 await source.produce(name, b"a")
-            # The target has its own copy of the table of versions.
             copier = both.new_copier()
-            monkeypatch.setitem(cluster._READS, ApiKey.METADATA, range(8, 9))
-            monkeypatch.setitem(cluster._READS, ApiKey.OFFSET_FETCH, range(5, 6))
+            monkeypatch.setitem(copier.mirror.source._versions, ApiKey.METADATA, range(8, 9))
+            monkeypatch.setitem(copier.mirror.source._versions, ApiKey.OFFSET_FETCH, range(5, 6))
             await source.commit("shop.billing", ORDERS, 1)
             await both.run(copier)
             await both.copied(1, 1)
@@ -60,22 +64,30 @@ def test_a_topic_without_an_id_is_copied_and_may_get_one(tmp_path, monkeypatch):
 
 
 def test_a_damaged_batch_is_reported_for_the_source_and_copied_after_its_repair(tmp_path, monkeypatch):
-    fetch = calls.fetch
-
-    async def fetch_with_damage(client, *arguments):
-        rows = await fetch(client, *arguments)
+    async def fetch_with_damage(client, *arguments, **options):
+        rows = await fetch_rows(client, *arguments, **options)
         for key, row in rows.items() if client.side is Side.SOURCE else ():
-            fields = ("error_code", "high_watermark", "last_stable_offset", "log_start_offset")
+            fields = (
+                "error_code",
+                "high_watermark",
+                "last_stable_offset",
+                "log_start_offset",
+                "aborted_transactions",
+            )
             damaged = bytes(row.records or b"").replace(b"intact", b"broken")
             rows[key] = SimpleNamespace(records=damaged, **{name: getattr(row, name) for name in fields})
         return rows
+
+    def damage_responses():
+        for module in (fetch, probes):
+            monkeypatch.setattr(module, "fetch_rows", fetch_with_damage)
 
     async def scenario():
         async with pair(tmp_path) as both:
             await both.source.create(ORDERS)
             for value in (b"first", b"intact"):
                 await both.source.produce(ORDERS, value)
-            monkeypatch.setattr(calls, "fetch", fetch_with_damage)
+            damage_responses()
             await both.start()
             assert "batch at offset 1 is damaged" in await both.problem(Reason.SOURCE_DAMAGED)
             assert [problem.reason for problem in (await both.plan()).problems] == [Reason.SOURCE_DAMAGED]
@@ -83,7 +95,7 @@ def test_a_damaged_batch_is_reported_for_the_source_and_copied_after_its_repair(
             assert (await both.copied(2)).all_problems() == []
 
             # Damage in a batch that is already copied is no divergence.
-            monkeypatch.setattr(calls, "fetch", fetch_with_damage)
+            damage_responses()
             await both.start()
             await both.source.produce(ORDERS, b"last")
             await both.copied(3)
@@ -168,5 +180,26 @@ def test_the_plan_foresees_a_batch_that_is_too_large_and_records_that_have_expir
             assert foreseen == {Reason.RECORDS_EXPIRED, Reason.TARGET_REJECTED}
             await both.start()
             await both.until(lambda status: {problem.reason for problem in status.all_problems()} == foreseen)
+
+    run(scenario())
+
+
+def test_a_mirror_cannot_send_a_write_to_its_source(tmp_path):
+    reading_words = {"METADATA", "FETCH", "LIST", "DESCRIBE", "FIND", "EPOCH"}
+    writes = [api for api in ApiKey if reading_words.isdisjoint(api.name.split("_"))]
+
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.source.commit("shop.billing", ORDERS, 0)
+            await both.start()
+            await both.copied(0)
+            source = both.copier.mirror.source
+            attempts = [partial(source.send, api, {}) for api in writes]
+            attempts.append(partial(commit_offsets, source, "shop.billing", {(ORDERS, 0): Committed(1)}))
+            attempts.append(partial(source.append, 0, AppendMirroredRequest(1000, [])))
+            for attempt in attempts:
+                with pytest.raises(AssertionError, match=r"must not send \w+ to the source"):
+                    await attempt()
 
     run(scenario())

@@ -12,7 +12,9 @@ from strandline_broker.wire.append_mirrored import AppendMirroredRequest
 from strandline_cli.errors import CommandError
 from strandline_cli.kafka import connections
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.mirror import calls, offsets
+from strandline_cli.kafka.requests.configs import alter_settings
+from strandline_cli.kafka.requests.offsets import EARLIEST
+from strandline_cli.mirror import offsets
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.state import Mirror
 from strandline_cli.mirror.status import Reason, TopicState
@@ -90,11 +92,11 @@ def test_each_change_of_the_sources_past_stalls_only_its_topic(tmp_path):
             await target.delete("shop.truncated")
             await both.copied(5, 2, 0, 2, 5, 2, 2, 4)
             assert await target.read("shop.truncated") == await source.read("shop.truncated")
-            assert await target.offset(repartition, calls.EARLIEST) == 5
+            assert await target.offset(repartition, EARLIEST) == 5
 
             # A user can promote a topic without the copier.
             promoted = {"mirror.promoted": "true"}
-            await target.retry(lambda client: calls.alter_settings(client, "shop.expired", promoted))
+            await target.retry(lambda client: alter_settings(client, "shop.expired", promoted))
             (loss,) = (text for topic in (await both.inspect()).topics for text in topic.given_up)
             assert loss.startswith("shop.expired-0: the lag was 3 (offsets 2 to 4)")
 
@@ -175,7 +177,7 @@ def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_
                 await eventually(partial(source.read, name), lambda records: records[0].offset == 2)
             for name, change in (*changes.items(), ("shop.whole", longer)):
                 if change:
-                    await source.retry(partial(calls.alter_settings, name=name, settings=change))
+                    await source.retry(partial(alter_settings, name=name, settings=change))
             await asyncio.sleep(1)
 
             await both.start()
@@ -184,7 +186,7 @@ def test_a_pause_beyond_delete_retention_stalls_only_if_records_are_missing(tmp_
             assert [stalled[name] for name in changes] == [[Reason.TOMBSTONES_MAY_BE_MISSING]] * 3
 
             # A longer retention does not bring the tombstone back.
-            await source.retry(lambda client: calls.alter_settings(client, "shop.gone", longer))
+            await source.retry(lambda client: alter_settings(client, "shop.gone", longer))
             await asyncio.sleep(3)
             await both.start()
             await asyncio.sleep(3)
@@ -213,7 +215,7 @@ def test_a_copier_that_dies_after_copying_a_longer_delete_retention_leaves_the_s
                 await asyncio.sleep(1)
                 await source.produce(ORDERS, b"value", key=b"%d" % number)
             await eventually(partial(source.read, ORDERS), lambda records: records[0].offset == 2)
-            await source.retry(partial(calls.alter_settings, name=ORDERS, settings=longer))
+            await source.retry(partial(alter_settings, name=ORDERS, settings=longer))
             await asyncio.sleep(1)
 
             # This copier changes the settings, and dies before it fetches or commits its periodic checkpoint.

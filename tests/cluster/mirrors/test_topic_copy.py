@@ -20,10 +20,13 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cli.commands.topic_copy import copy_topic
 from strandline_cli.errors import CommandError
-from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.mirror import calls, records
-from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.requests.configs import alter_settings, describe_settings
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets, fetch_offsets
+from strandline_cli.mirror import records
+from strandline_cli.mirror.clusters import connect
 from strandline_cli.mirror.errors import Side
 from strandline_cli.mirror.status import format_time
 from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
@@ -40,7 +43,7 @@ class Place:
         self.now_ms = made.machines.clock.now_ms
         self.endpoint = Endpoint("{}:{}".format(*broker.server.address("PLAINTEXT")))
         self.seams = self, made.machines.clock, random.Random(1)
-        self.admin = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: self.endpoint, *self.seams))
+        self.admin = connect(Side.TARGET, lambda: self.endpoint, *self.seams)
         self.principal, self._connecting = None, asyncio.Lock()
 
     async def connect(self, *address, **options):
@@ -79,7 +82,7 @@ class Place:
         return (await self.write((self.now_ms(), b"k", b"new"), topic=self.name)).error_code is ErrorCode.NONE
 
     async def setting(self, name):
-        return (await calls.describe_settings(self.admin, [self.name]))[self.name][name].value
+        return (await describe_settings(self.admin, [self.name]))[self.name][name].value
 
     async def compacted(self, remaining):
         """Add segments until the cleaner has left only that many records below offset 2."""
@@ -248,7 +251,7 @@ def test_compaction_before_a_change_of_the_settings_is_reported(tmp_path, capsys
                 ("protected", {"min.compaction.lag.ms": str(DAY_MS)}),
                 ("uncompacted", {"min.compaction.lag.ms": "0", "cleanup.policy": "delete"}),
             ):
-                await calls.alter_settings(place.admin, "orders", change)
+                await alter_settings(place.admin, "orders", change)
                 await asyncio.sleep(1)
                 place.name = name
                 await place.copy(cut_ms)
@@ -272,7 +275,7 @@ def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys, mo
                 return {seen.offset for seen in await consume(place.broker, place.client, place.topic)}
 
             await eventually(offsets, lambda remaining: 1001 not in remaining)
-            await calls.alter_settings(place.admin, "orders", {"cleanup.policy": "delete"})
+            await alter_settings(place.admin, "orders", {"cleanup.policy": "delete"})
             await asyncio.sleep(1)
             scan = TopicCopier._first_missing_offset
 
@@ -444,11 +447,9 @@ def test_a_live_idempotent_producer_starts_again_in_the_copy_and_groups_stop_at_
                 await place.write((cut_ms - 2 + sequence, None, b"old"), **identity, base_sequence=sequence)
 
             async def commit():
-                with contextlib.suppress(calls.RequestError):
+                with contextlib.suppress(RequestError):
                     for group, offset in (("slow", 1), ("fast", 3)):
-                        await calls.commit_offsets(
-                            place.admin, group, {("orders", 0): calls.Committed(offset)}
-                        )
+                        await commit_offsets(place.admin, group, {("orders", 0): Committed(offset)})
                     return True
 
             await eventually(commit, bool)
@@ -462,7 +463,7 @@ def test_a_live_idempotent_producer_starts_again_in_the_copy_and_groups_stop_at_
                 ("cut-over", []),
             ):
                 assert [
-                    entry.offset for entry in (await calls.fetch_offsets(place.admin, group)).values()
+                    entry.offset for entry in (await fetch_offsets(place.admin, group)).values()
                 ] == offsets
             assert "only 2 of the groups had offsets" in capsys.readouterr().err
 

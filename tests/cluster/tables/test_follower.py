@@ -9,7 +9,7 @@ from tests.harness.mirrors import site
 
 from strandline_broker.wire.batch import iter_batches
 from strandline_cli.export.rows import convert_slices
-from strandline_cli.mirror import calls
+from strandline_cli.kafka.requests.configs import alter_settings
 from strandline_cli.table.checkpoint import Checkpoint, Position
 from strandline_cli.table.errors import ProblemError
 from strandline_cli.table.follower import GRACE_S, DivergedError, Follower
@@ -166,7 +166,7 @@ def test_compaction_stalls_only_after_a_pause_beyond_delete_retention(tmp_path, 
                 await cluster.produce(TOPIC, b"other", key=b"%d" % number)
             await eventually(partial(cluster.read, TOPIC), lambda records: records[0].offset >= 2)
             if change:
-                await cluster.retry(partial(calls.alter_settings, name=TOPIC, settings=change))
+                await cluster.retry(partial(alter_settings, name=TOPIC, settings=change))
                 await asyncio.sleep(1)
 
             if retention_ms > 1000:

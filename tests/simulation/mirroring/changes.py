@@ -16,12 +16,16 @@ from tests.simulation.seams import SimClock
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.kafka.connections import Connections
+from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.endpoint import Endpoint
-from strandline_cli.mirror import calls
-from strandline_cli.mirror.acls import describe_acls
-from strandline_cli.mirror.cluster import Cluster, by_topic
-from strandline_cli.mirror.errors import RequestError, Side, check
+from strandline_cli.kafka.errors import RequestError, check
+from strandline_cli.kafka.requests.access import describe_acls
+from strandline_cli.kafka.requests.configs import alter_settings, describe_settings
+from strandline_cli.kafka.requests.groups import Committed, commit_offsets, fetch_offsets
+from strandline_cli.kafka.requests.offsets import EARLIEST, LATEST, list_offset
+from strandline_cli.kafka.requests.partition_rows import by_topic, rows_of
+from strandline_cli.mirror.clusters import connect
+from strandline_cli.mirror.errors import Side
 from strandline_cluster.acl import ANY, Operation, PatternType, Permission, ResourceType
 
 if TYPE_CHECKING:
@@ -49,7 +53,7 @@ class Administrator:
         self._site, self._loop = site, site.cluster.loop
         endpoint = Endpoint(",".join(f"{site.side}-{number}:{PORT}" for number in range(REPLICAS)))
         seams = site.cluster.network.of("administrator"), SimClock(self._loop), random.Random(0)
-        self._client = Cluster(Side.TARGET, Connections(Side.TARGET, lambda: endpoint, *seams))
+        self._client = connect(Side.TARGET, lambda: endpoint, *seams)
         self._turn = asyncio.Lock()
         self.process = site.client("administrator").process
         self.changed_at: dict[Fact, float] = defaultdict(float)
@@ -87,7 +91,7 @@ class Administrator:
 
     async def _set(self, topic: str, name: str, value: str | None) -> None:
         await self._change(
-            Fact(topic, "setting", name), lambda client: calls.alter_settings(client, topic, {name: value})
+            Fact(topic, "setting", name), lambda client: alter_settings(client, topic, {name: value})
         )
 
     async def _purge(self, share: float) -> None:
@@ -95,10 +99,10 @@ class Administrator:
         key = (COMPACTED, 0)
 
         async def delete(client: Cluster) -> None:
-            offset = round(share * await calls.list_offset(client, key, calls.LATEST))
+            offset = round(share * await list_offset(client, key, LATEST))
             body = {"topics": by_topic([(key, {"offset": offset})]), "timeout": 3000}
             response = await client.send(ApiKey.DELETE_RECORDS, body, client.leader(key).broker)
-            check(client.side, calls.rows_of(response.topics)[key])
+            check(client.side, rows_of(response.topics)[key])
 
         await self._set(COMPACTED, "cleanup.policy", "compact,delete")
         await self._change(Fact(COMPACTED, "start", f"{COMPACTED}-0"), delete)
@@ -112,7 +116,7 @@ class Administrator:
 async def _commit(client: Cluster, offset: int | None) -> None:
     """Set the offset of the batch group. None deletes the offset."""
     if offset is not None:
-        await calls.commit_offsets(client, BATCH_GROUP, {_FIRST: calls.Committed(offset)})
+        await commit_offsets(client, BATCH_GROUP, {_FIRST: Committed(offset)})
         return
 
     def read(response: Any) -> None:
@@ -147,7 +151,7 @@ async def _authorize(client: Cluster, principal: str, permission: str | None) ->
 
 async def _read_facts(client: Cluster) -> dict[Fact, Any]:
     facts: dict[Fact, Any] = {}
-    for topic, settings in (await calls.describe_settings(client, client.topics)).items():
+    for topic, settings in (await describe_settings(client, client.topics)).items():
         if isinstance(settings, RequestError):
             raise settings
         facts |= {
@@ -155,10 +159,10 @@ async def _read_facts(client: Cluster) -> dict[Fact, Any]:
         }
         facts[Fact(topic, "partitions")] = len(client.topics[topic].leaders)
         for index in client.topics[topic].leaders:
-            start = await calls.list_offset(client, (topic, index), calls.EARLIEST)
+            start = await list_offset(client, (topic, index), EARLIEST)
             facts[Fact(topic, "start", f"{topic}-{index}")] = start
     for group in (GROUP, BATCH_GROUP):
-        for (topic, _), committed in (await calls.fetch_offsets(client, group)).items():
+        for (topic, _), committed in (await fetch_offsets(client, group)).items():
             facts[Fact(topic, "group", group)] = committed.offset
     for rule in await describe_acls(client) or ():
         facts[Fact(rule.resource_name, "acl", rule.principal)] = rule.permission

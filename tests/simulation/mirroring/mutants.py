@@ -16,7 +16,7 @@ from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, set_crc
-from strandline_cli.mirror import calls, differences, offsets, progress, rules
+from strandline_cli.mirror import differences, groups, offsets, progress, rules
 from strandline_cli.mirror.groups import Groups
 from strandline_cli.mirror.status import Problem, Reason
 
@@ -150,7 +150,7 @@ MIRROR_MUTANTS = {
         mirror_schedule(0, step(3, "cut-copier", side="target", lasts=5, responses=False)),
     ),
     "groups-not-copied": MirrorMutant("group behind", lambda: [(Groups, "copy", _copy_no_groups)], _QUIET),
-    "group-too-far": MirrorMutant("group ahead", _wrap(calls, "commit_offsets", _commit_too_far), _QUIET),
+    "group-too-far": MirrorMutant("group ahead", _wrap(groups, "commit_offsets", _commit_too_far), _QUIET),
     "purge-not-followed": MirrorMutant(
         "purged records kept",
         lambda: [(offsets, "_wanted_start", lambda _: 0), (differences.Logs, "purged", range(0))],

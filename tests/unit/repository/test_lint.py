@@ -47,6 +47,20 @@ def test_tls_contexts(check):
     assert check(source_rules.tls_contexts, files) == [f"{PACKAGE}/a.py:1"]
 
 
+def test_repeated_requests(check):
+    files = {
+        "cli/strandline_cli/a.py": "cluster.send(ApiKey.FETCH, body)\n",
+        "cli/strandline_cli/b.py": "ApiKey.FETCH\nadmin.send(ApiKey.PRODUCE)\nadmin.send_once(ApiKey.FETCH)\n",
+    }
+    assert check(source_rules.repeated_requests, files) == ["cli/strandline_cli/b.py:3"]
+
+
+def test_admin_calls_in_commands(check):
+    paths = ("cli/strandline_cli/commands/a.py", "cli/strandline_cli/client/a.py")
+    files = dict.fromkeys(paths, "all_topics(admin)\ntarget.admin().list_topics()\n")
+    assert check(source_rules.admin_calls_in_commands, files) == [f"{paths[0]}:2"]
+
+
 def test_unused_modules(check):
     files = {
         f"{PACKAGE}/__init__.py": "from strandline_broker import imported\nLAZY = 'named'\n",

@@ -11,15 +11,16 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
-from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import denials
-from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, to_click
 from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.results import NoResponseError, result_of
+from strandline_cli.kafka.requests.access import delete_rules
 from strandline_cluster import acl
 
 if TYPE_CHECKING:
@@ -159,25 +160,21 @@ def delete_acls(admin: ProtocolAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
         for rule in acls
         if "Unknown" in (rule.resource_type, rule.operation)
     }
-    known = [rule for rule in acls if rule not in failures]
-    filters = [
-        {
-            "resource_type_filter": int(acl.ResourceType.parse(rule.resource_type)),
-            "resource_name_filter": rule.resource_name,
-            "pattern_type_filter": int(acl.PatternType.parse(rule.pattern_type)),
-            "principal_filter": rule.principal,
-            "host_filter": rule.host,
-            "operation": int(acl.Operation.parse(rule.operation)),
-            "permission_type": int(acl.Permission.parse(rule.permission)),
-        }
-        for rule in known
-    ]
-    results = admin.send(ApiKey.DELETE_ACLS, {"filters": filters}).filter_results
-    for rule, result in zip(known, results, strict=True):
-        # The response has an error code for the filter as a whole, and one for each ACL that the filter matched.
-        for part in (result, *result.matching_acls):
-            if part.error_code:
-                failures[rule] = error_of(part.error_code, part.error_message).message
+    known = {
+        acl.AclRule(
+            acl.ResourceType.parse(rule.resource_type),
+            rule.resource_name,
+            rule.principal,
+            acl.Operation.parse(rule.operation),
+            acl.Permission.parse(rule.permission),
+            acl.PatternType.parse(rule.pattern_type),
+            rule.host,
+        ): rule
+        for rule in acls
+        if rule not in failures
+    }
+    for remaining, error in admin.call(partial(delete_rules, rules=list(known))).items():
+        failures[known[remaining]] = to_click(error).message
     return failures
 
 

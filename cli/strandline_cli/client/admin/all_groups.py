@@ -26,6 +26,7 @@ from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, Unsupporte
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition
+from strandline_cli.kafka.requests.groups import ShareOffset
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -233,11 +234,9 @@ class AllGroups:
                 )
         return rows_by_group
 
-    def _share_offsets(
-        self, group: Group, topics: Collection[str] | None
-    ) -> dict[Partition, share_groups.ShareOffset]:
+    def _share_offsets(self, group: Group, topics: Collection[str] | None) -> dict[Partition, ShareOffset]:
         """Return a share group's progress in each partition that has an offset or is assigned to a member."""
-        unknown = share_groups.ShareOffset(start=None, lag=None)
+        unknown = ShareOffset(start=None, lag=None)
         offsets = dict.fromkeys(group.members_by_partition(), unknown)
         if group.state != groups.DEAD:
             offsets |= share_groups.start_offsets(self._protocol, group.name)

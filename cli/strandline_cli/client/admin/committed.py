@@ -9,24 +9,25 @@ impossible, as with Kerberos or with Kafka before 3.0.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.admin.protocol_admin import KeyType, ProtocolAdmin, check, is_retriable
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, is_retriable, to_click
 from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import results_of
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.model import KeyType
+from strandline_cli.kafka.requests.groups import BATCHED_OFFSETS_VERSION, fetch_offsets_at
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Offsets = dict[Partition, int]
 """An offset for each partition, such as `{("orders", 0): 42}`."""
-_NO_OFFSET: Final = -1
-"""The protocol's offset for a partition in which the group has not committed."""
 _GROUPS_PER_REQUEST: Final = 20
 """Limits the size of a response, because each group may have offsets in thousands of partitions."""
 _REQUEST_TIMEOUT_S: Final = 5.0
@@ -63,7 +64,7 @@ def _can_fetch(protocol: ProtocolAdmin, request_timeout_s: float) -> bool:
     """Return whether `protocol` can send OffsetFetch. The time allows for a second broker if the first is stalled."""
     try:
         return protocol.retrying(
-            lambda: protocol.supports_once(ApiKey.OFFSET_FETCH, timeout_s=request_timeout_s),
+            lambda: protocol.supports_once(ApiKey.OFFSET_FETCH, BATCHED_OFFSETS_VERSION, request_timeout_s),
             2 * request_timeout_s,
         )
     except click.ClickException:
@@ -85,10 +86,9 @@ class _Fetch:
 
     def attempt(self) -> None:
         """Request the offsets of the pending groups. Raises ClickException if any group is still pending afterwards."""
-        by_coordinator, lookup_errors = self._protocol.find_coordinators(
+        by_coordinator, errors = self._protocol.find_coordinators(
             self._pending, KeyType.GROUP, self._request_timeout_s
         )
-        errors: dict[str, click.ClickException] = dict(lookup_errors)
         for coordinator, names in by_coordinator.items():
             errors |= self._read_from(coordinator, names)
         if self._skip_failed:
@@ -102,34 +102,17 @@ class _Fetch:
         errors: dict[str, click.ClickException] = {}
         for start in range(0, len(names), _GROUPS_PER_REQUEST):
             batch = names[start : start + _GROUPS_PER_REQUEST]
-            # None instead of a list of topics requests all topics of the group.
-            body = {"groups": [{"group_id": name, "topics": None} for name in batch]}
+            request = partial(fetch_offsets_at, coordinator=coordinator, groups=batch)
             try:
-                response = self._protocol.send_once(
-                    ApiKey.OFFSET_FETCH, body, coordinator, self._request_timeout_s
-                )
+                results = self._protocol.call_once(request, coordinator, self._request_timeout_s)
             except click.ClickException as error:
                 return errors | dict.fromkeys(names[start:], error)
-            for group in response.groups:
-                try:
-                    self.offsets[group.group_id] = _offsets_of(group)
-                except click.ClickException as error:
-                    errors[group.group_id] = error
+            for name, result in results.items():
+                if isinstance(result, RequestError):
+                    errors[name] = to_click(result)
+                else:
+                    self.offsets[name] = {key: committed.offset for key, committed in result.items()}
         return errors
-
-
-def _offsets_of(group: Any) -> Offsets:
-    """Convert one group of an OffsetFetch response. Raises BrokerError."""
-    if group.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
-        return {}
-    check(group)
-    offsets = {}
-    for topic in group.topics:
-        for row in topic.partitions:
-            check(row, f"{topic.name}-{row.partition_index}")
-            if row.committed_offset != _NO_OFFSET:
-                offsets[topic.name, row.partition_index] = row.committed_offset
-    return offsets
 
 
 def _read_with_librdkafka(

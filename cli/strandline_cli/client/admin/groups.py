@@ -22,19 +22,20 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from strandline_broker.share.failures import FailedRecords
-from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.committed import Offsets, committed_offsets
-from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import explain, is_error, result_of, results_of
+from strandline_cli.kafka.requests.groups import delete_committed, list_groups_at
 from strandline_cluster.mirroring import is_copier_group_of
 
 if TYPE_CHECKING:
@@ -144,18 +145,17 @@ def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], li
     listings, errors = {}, []
     for broker_id in admin.broker_ids():
         try:
-            response = admin.send_once(ApiKey.LIST_GROUPS, {}, broker_id, _LIST_TIMEOUT_S)
-            check(response)
+            listed = admin.call_once(partial(list_groups_at, broker=broker_id), broker_id, _LIST_TIMEOUT_S)
         except click.ClickException as error:
             errors.append(f"broker {broker_id}: {error.message}")
             continue
-        for group in response.groups:
+        for group in listed:
             # Consumer groups have the protocol `consumer` or no protocol, and `list_groups` already returns them.
-            if group.protocol_type not in ("", "consumer"):
-                kafka_state = getattr(group, "group_state", "") or "unknown"
+            if group.protocol not in ("", "consumer"):
+                kafka_state = group.state or "unknown"
                 # `PreparingRebalance` becomes `preparing rebalance`.
                 state = re.sub(r"\B([A-Z])", r" \1", kafka_state).lower()
-                listings[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
+                listings[group.name] = GroupListing(group.name, group.protocol, state)
     return listings, errors
 
 
@@ -220,14 +220,7 @@ def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
 
 def delete_offsets(admin: ProtocolAdmin, name: str, partitions: Iterable[Partition]) -> None:
     """Delete a group's committed offsets in these partitions."""
-    from strandline_cli.kafka.router import by_topic
-
-    body = {"group_id": name, "topics": by_topic((partition, {}) for partition in partitions)}
-    _, response = admin.send_to_coordinator(name, ApiKey.OFFSET_DELETE, body)
-    check(response)
-    for topic in response.topics:
-        for row in topic.partitions:
-            check(row, f"{topic.name}-{row.partition_index}")
+    admin.call(partial(delete_committed, group=name, keys=list(partitions)))
 
 
 def group_lags(

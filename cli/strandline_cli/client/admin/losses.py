@@ -27,10 +27,10 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from strandline_broker.share.failures import FailedRecords
-from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, PartitionLag
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.kafka.requests.configs import Resource
 from strandline_cluster.group_config import (
     LOST_KEY,
     SHARE_DEAD_LETTERS_KEY,
@@ -44,8 +44,6 @@ from strandline_cluster.group_config import (
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
-_GROUP_RESOURCE: Final = 32
-"""The resource type of a group in DescribeConfigs."""
 _GROUPS_PER_REQUEST: Final = 500
 _TIMEOUT_S: Final = 8.0
 _COORDINATOR_KEYS: Final = (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY, SKIPPED_END_KEY)
@@ -202,18 +200,10 @@ def _request_counts(
     counts: dict[str, _Counts] = {}
     with contextlib.suppress(click.ClickException):
         for start in range(0, len(names), _GROUPS_PER_REQUEST):
-            resources = [
-                {"resource_type": _GROUP_RESOURCE, "resource_name": name, "configuration_keys": [keys[0]]}
-                for name in names[start : start + _GROUPS_PER_REQUEST]
-            ]
-            response = protocol.send_once(
-                ApiKey.DESCRIBE_CONFIGS, {"resources": resources}, broker_id, _TIMEOUT_S
-            )
-            for result in response.results:
-                values = {row.name: row.value for row in result.configs}
-                counts[result.resource_name] = {
-                    key: _parse_counts(values, f"{key}.") for key in keys if key in values
-                }
+            batch = names[start : start + _GROUPS_PER_REQUEST]
+            reported = protocol.read_configs(broker_id, Resource.GROUP, batch, keys[:1], _TIMEOUT_S)
+            for name, values in reported.items():
+                counts[name] = {key: _parse_counts(values, f"{key}.") for key in keys if key in values}
     return counts
 
 

@@ -5,12 +5,10 @@ Commands are ordinary blocking code. `ProtocolAdmin` connects the two: it runs t
 the duration of each call, retries temporary errors, and turns failures into ClickException.
 
     with connect(target) as admin:
-        response = admin.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
-        check(response)
+        users = admin.call(list_scram_users)
 
-A request body is a dict of fields, and a response is an object with one attribute per field (see
-`strandline_broker.wire.cold`). Sending does not raise for the error codes inside a response, so the caller uses
-`check`.
+`call` runs a function of `kafka.requests`. `send` is for a request that only one command needs. It takes a dict of fields
+(see `strandline_broker.wire.cold`), and the caller passes the response to `check`.
 
 Some requests must go to a partition's leader or to a coordinator, and these roles can move to another broker at any
 time. For such a request, pass `ProtocolAdmin.retrying` a function that finds the broker, calls
@@ -24,8 +22,7 @@ import random
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from enum import IntEnum
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -36,45 +33,15 @@ from strandline_cli.client import denials
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import NoResponseError
-from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.apis import ALL_APIS, VERSIONS
+from strandline_cli.kafka.errors import RequestError, ResponseError
+from strandline_cli.kafka.model import KeyType
+from strandline_cli.kafka.requests.configs import Resource, read_values
 
 if TYPE_CHECKING:
-    from strandline_cli.kafka.router import Router
+    from strandline_cli.kafka.cluster import Cluster
 
 T = TypeVar("T")
-_RETRY_S: Final = 0.2
-"""The pause between two attempts."""
-_BATCHED_COORDINATORS_VERSION: Final = 4
-"""The first version of FindCoordinator that accepts several keys in one request (KIP-699)."""
-_KEYS_PER_REQUEST: Final = 1000
-"""The most group ids or transactional ids in one FindCoordinator request."""
-# The versions of each API that this client can send.
-_VERSIONS: Final = {
-    ApiKey.METADATA: range(4, 13),
-    ApiKey.FIND_COORDINATOR: range(1, 5),
-    ApiKey.LIST_OFFSETS: range(9, 10),
-    ApiKey.LIST_GROUPS: range(6),
-    ApiKey.DESCRIBE_CONFIGS: range(1, 5),
-    ApiKey.DESCRIBE_LOG_DIRS: range(1, 5),
-    ApiKey.OFFSET_FETCH: range(8, 9),
-    ApiKey.OFFSET_DELETE: range(1),
-    ApiKey.DELETE_RECORDS: range(3),
-    ApiKey.DELETE_ACLS: range(1, 4),
-    ApiKey.DESCRIBE_CLIENT_QUOTAS: range(2),
-    ApiKey.ALTER_CLIENT_QUOTAS: range(2),
-    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: range(1),
-    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: range(1),
-    ApiKey.LIST_TRANSACTIONS: range(1),
-    ApiKey.DESCRIBE_TRANSACTIONS: range(1),
-    ApiKey.DESCRIBE_PRODUCERS: range(1),
-    ApiKey.INIT_PRODUCER_ID: range(3),
-    ApiKey.WRITE_TXN_MARKERS: range(1, 2),
-    # Version 0 belongs to the early access of Kafka 4.0.
-    ApiKey.SHARE_GROUP_DESCRIBE: range(1, 2),
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: range(2),
-    ApiKey.ALTER_SHARE_GROUP_OFFSETS: range(1),
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: range(1),
-}
 _COORDINATOR_MOVING: Final = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
@@ -92,13 +59,6 @@ RETRIABLE: Final = _COORDINATOR_MOVING | {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
 }
 """The errors that usually end without the user's help, so that `ProtocolAdmin.retrying` tries again."""
-
-
-class KeyType(IntEnum):
-    """The kinds of coordinators, numbered as in FindCoordinator."""
-
-    GROUP = 0
-    TRANSACTION = 1
 
 
 class BrokerError(click.ClickException):
@@ -127,7 +87,7 @@ class ProtocolAdmin:
         self._lock = threading.Lock()
         # With a factory, the runner does not make its loop the thread's current one.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        self._router: Router | None = None
+        self._cluster: Cluster | None = None
         """None until the first request."""
         self._cleanup = contextlib.ExitStack()
         """Closes the connections and the event loop, in `close` or when this object is garbage-collected."""
@@ -137,22 +97,33 @@ class ProtocolAdmin:
         """Close the connections, if there are any."""
         self._cleanup.close()
 
-    def retrying(self, attempt: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
+    def retrying(
+        self, attempt: Callable[[], T], timeout_s: float = TIMEOUT_S, codes: Collection[ErrorCode] = RETRIABLE
+    ) -> T:
         """Call `attempt` until it succeeds, and return its result.
 
-        A missing response and the errors in `RETRIABLE` are retried for up to `timeout_s`, and then raised. Any other
-        error is raised at once. After a failure, requests that any broker can serve go to another broker.
+        A missing response and the errors in `codes` are retried for up to `timeout_s`, and then raised. Any other error
+        is raised at once. After a failure, requests that any broker can serve go to another broker.
         """
-        deadline = time.monotonic() + timeout_s
+        from strandline_cli.kafka.retry import Retries, RetryPolicy
+
+        policy = RetryPolicy(timeout_s, {*codes, ErrorCode.NETWORK_EXCEPTION})
+        retries = Retries(policy, random.SystemRandom(), time.monotonic())
         while True:
             try:
                 return attempt()
             except (BrokerError, NoResponseError) as error:
-                if not is_retriable(error) or time.monotonic() >= deadline:
+                code = error.code if isinstance(error, BrokerError) else ErrorCode.NETWORK_EXCEPTION
+                pause_s = retries.record_failure(code, time.monotonic())
+                if pause_s is None:
                     raise
-            if self._router is not None:
-                self._router.prefer_next_broker()
-            time.sleep(_RETRY_S)
+            if self._cluster is not None:
+                self._cluster.prefer_next_broker()
+            time.sleep(pause_s)
+
+    def call(self, request: Callable[[Cluster], Awaitable[T]], broker_id: int | None = None) -> T:
+        """Like `call_once`, but repeat the request if no response arrives or its coordinator is moving."""
+        return self.retrying(lambda: self.call_once(request, broker_id), TIMEOUT_S, _COORDINATOR_MOVING)
 
     def send(self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None) -> Any:
         """Send a request, and return the response. The request is repeated if no response arrives.
@@ -165,19 +136,9 @@ class ProtocolAdmin:
         self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None, timeout_s: float = TIMEOUT_S
     ) -> Any:
         """Like `send`, without retries. The timeout includes the time to connect."""
-
-        async def exchange(router: Router) -> Any:
-            if broker_id is not None:
-                address = router.brokers.get(broker_id)
-                # A new broker is not known yet, and a restarted broker may have another address. In both cases, fresh
-                # metadata has the address.
-                if address is None or router.connections.failed_recently(address):
-                    await _read_metadata(router, ())
-                if broker_id not in router.brokers:
-                    raise NoResponseError(f"broker {broker_id} is not running")
-            return await router.send(api, body, broker_id, timeout_s)
-
-        return self._run(exchange, timeout_s)
+        return self.call_once(
+            lambda cluster: cluster.send(api, body, broker_id, timeout_s), broker_id, timeout_s
+        )
 
     def send_to_coordinator(
         self,
@@ -208,12 +169,20 @@ class ProtocolAdmin:
 
     def supports_once(self, api: ApiKey, version: int | None = None, timeout_s: float = TIMEOUT_S) -> bool:
         """Like `supports`, without retries."""
-        wanted = _VERSIONS[api].start if version is None else version
-        return self._run(lambda router: router.supports(api, wanted), timeout_s)
+        wanted = VERSIONS[api].start if version is None else version
+        return self.call_once(lambda cluster: cluster.supports(api, wanted), None, timeout_s)
+
+    def read_configs(
+        self, broker_id: int, resource: Resource, names: Sequence[str], keys: Sequence[str], timeout_s: float
+    ) -> dict[str, dict[str, str | None]]:
+        """Call `read_values` without retries."""
+        return self.call_once(
+            lambda cluster: read_values(cluster, resource, names, keys, broker_id), broker_id, timeout_s
+        )
 
     def broker_ids(self) -> list[int]:
         """Return the ids of the running brokers."""
-        metadata = self.retrying(lambda: self._run(lambda router: _read_metadata(router, ())))
+        metadata = self.call(lambda cluster: cluster.read_metadata(()))
         return sorted(broker.node_id for broker in metadata.brokers)
 
     def by_coordinator(self, keys: Collection[str], key_type: KeyType) -> dict[int, list[str]]:
@@ -228,30 +197,16 @@ class ProtocolAdmin:
 
     def find_coordinators(
         self, keys: Collection[str], key_type: KeyType, timeout_s: float = TIMEOUT_S
-    ) -> tuple[dict[int, list[str]], dict[str, BrokerError]]:
+    ) -> tuple[dict[int, list[str]], dict[str, click.ClickException]]:
         """Like `by_coordinator`, but also return the error of each key without a coordinator, instead of raising it."""
-        is_batched = self.supports_once(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION, timeout_s)
-        batch_size = _KEYS_PER_REQUEST if is_batched else 1
-        names = sorted(set(keys))
-        rows: dict[str, Any] = {}
-        for start in range(0, len(names), batch_size):
-            batch = names[start : start + batch_size]
-            # The body has the fields of both forms, and the encoder uses those of the negotiated version. Older
-            # versions take one `key`, and the response itself describes its coordinator. Newer versions take
-            # `coordinator_keys`, and the response has a row for each key.
-            body = {"key_type": key_type, "key": batch[0], "coordinator_keys": batch}
-            response = self.send_once(ApiKey.FIND_COORDINATOR, body, timeout_s=timeout_s)
-            for row in getattr(response, "coordinators", [response]):
-                rows[getattr(row, "key", batch[0])] = row
+        results = self.call_once(lambda cluster: cluster.find_coordinators(keys, key_type), None, timeout_s)
         grouped: dict[int, list[str]] = {}
         errors = {}
-        for name in names:
-            if name not in rows:
-                errors[name] = error_of(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, name)
-            elif rows[name].error_code:
-                errors[name] = error_of(rows[name].error_code, rows[name].error_message)
+        for name, result in results.items():
+            if isinstance(result, RequestError):
+                errors[name] = to_click(result)
             else:
-                grouped.setdefault(rows[name].node_id, []).append(name)
+                grouped.setdefault(result.broker, []).append(name)
         return grouped, errors
 
     def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
@@ -261,7 +216,7 @@ class ProtocolAdmin:
         election.
         """
         topic_names = {name for name, _ in partitions}
-        metadata = self._run(lambda router: _read_metadata(router, topic_names))
+        metadata = self.call_once(lambda cluster: cluster.read_metadata(topic_names))
         leaders: dict[Partition, int] = {}
         for topic in metadata.topics:
             check(topic, topic.name)
@@ -274,66 +229,76 @@ class ProtocolAdmin:
             grouped.setdefault(leader, {}).setdefault(name, []).append(number)
         return grouped
 
-    def _run(self, exchange: Callable[[Router], Awaitable[T]], timeout_s: float = TIMEOUT_S) -> T:
-        """Run `exchange` on the private event loop until it ends, and convert its failures to ClickException."""
+    def call_once(
+        self,
+        request: Callable[[Cluster], Awaitable[T]],
+        broker_id: int | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> T:
+        """Run `request` on the private event loop. If it goes to a particular broker, `broker_id` must name that broker."""
         import asyncio
 
-        async def run(router: Router) -> T:
+        async def run(cluster: Cluster) -> T:
             # The loop has not run since the last call, so let it notice connections that brokers have closed.
             await asyncio.sleep(0)
-            router.connections.expire()
+            cluster.connections.expire()
+            cluster.forget_coordinators()
             try:
                 # This only loads the settings and contacts no broker, so a failure here is not a broker's.
-                await router.connections.bootstrap()
+                await cluster.connections.bootstrap()
             except RequestError as error:
                 raise UnsupportedSettingError(str(error)) from None
             async with asyncio.timeout(timeout_s):
-                return await exchange(router)
+                if broker_id is not None:
+                    await _locate(cluster, broker_id)
+                return await request(cluster)
 
         with self._lock:
-            if self._router is None:
-                self._router = self._create_router()
+            if self._cluster is None:
+                self._cluster = self._create_cluster()
             try:
-                return self._runner.run(run(self._router))
+                return self._runner.run(run(self._cluster))
             except TimeoutError:
                 raise NoResponseError(f"no response within {timeout_s:.0f} s") from None
             except EncodeError as error:
                 raise click.ClickException(f"Kafka's protocol cannot carry this value: {error}") from None
             except RequestError as error:
-                if error.code is ErrorCode.NETWORK_EXCEPTION:
-                    raise NoResponseError(str(error)) from None
-                is_missing = error.code is ErrorCode.UNSUPPORTED_VERSION
-                prefix = "the cluster does not support this command: " if is_missing else ""
-                raise BrokerError(error.code, f"{prefix}{error}") from None
+                raise to_click(error) from None
 
-    def _create_router(self) -> Router:
-        from strandline_broker.seams.clock import SystemClock
-        from strandline_broker.seams.local_network import LocalNetwork
-        from strandline_cli.kafka.connections import Connections
+    def _create_cluster(self) -> Cluster:
+        from strandline_cli.kafka.cluster import Cluster
+        from strandline_cli.kafka.connections import open_connections
         from strandline_cli.kafka.endpoint import Endpoint
-        from strandline_cli.kafka.router import Router
 
         if not self._target.clients:
             # Connect with librdkafka first, so that all commands reject the same settings, and explain a wrong address
             # or password in the same way.
             self._target.admin()
         endpoint = Endpoint(self._target.addresses, self._target.settings)
-        connections = Connections(
-            "cluster", lambda: endpoint, LocalNetwork(), SystemClock(), random.SystemRandom()
-        )
+        connections = open_connections(lambda: endpoint)
         self._cleanup.callback(self._runner.get_loop().close)
         self._cleanup.callback(connections.close)
-        return Router("cluster", connections, _VERSIONS)
+        return Cluster(connections, ALL_APIS, timeout_s=TIMEOUT_S, rotates=False)
 
 
-async def _read_metadata(router: Router, topics: Collection[str]) -> Any:
-    """Return the metadata of these topics, and update the router's broker addresses. No topics means only the brokers."""
-    body = {"topics": [{"name": name} for name in sorted(topics)], "allow_auto_topic_creation": False}
-    metadata = await router.send(ApiKey.METADATA, body)
-    if not metadata.brokers:
-        raise NoResponseError("no broker is ready")
-    router.update_brokers(metadata)
-    return metadata
+async def _locate(cluster: Cluster, broker_id: int) -> None:
+    """Read the metadata if a broker is new, or may have another address after a restart. Raises NoResponseError."""
+    address = cluster.brokers.get(broker_id)
+    if address is None or cluster.connections.failed_recently(address):
+        await cluster.read_metadata(())
+    if broker_id not in cluster.brokers:
+        raise NoResponseError(f"broker {broker_id} is not running")
+
+
+def to_click(error: RequestError) -> click.ClickException:
+    """Return the exception that a command raises for a failed request."""
+    if isinstance(error, ResponseError):
+        return error_of(error.code, error.explanation, error.subject)
+    if error.code is ErrorCode.NETWORK_EXCEPTION:
+        return NoResponseError(str(error))
+    is_missing = error.code is ErrorCode.UNSUPPORTED_VERSION
+    prefix = "the cluster does not support this command: " if is_missing else ""
+    return BrokerError(error.code, f"{prefix}{error}")
 
 
 @contextlib.contextmanager

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.deletion_plan import DeletionPlan, leaders_of
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of, is_retriable
 from strandline_cli.client.lookups import find_topic
 from strandline_cli.client.positions import Partition
+from strandline_cli.kafka.requests.topics import delete_records
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -109,10 +110,10 @@ def request_deletion(
 
     The leader may wait for its followers and its bucket for half of `timeout_s`.
     """
-    (topic,) = {name for name, _ in new_starts}
-    rows = [{"partition_index": number, "offset": offset} for (_, number), offset in new_starts.items()]
-    body = {"topics": [{"name": topic, "partitions": rows}], "timeout": round(timeout_s * 1000 / 2)}
-    response = protocol.send_once(ApiKey.DELETE_RECORDS, body, leader, timeout_s)
+    request = partial(
+        delete_records, leader=leader, offsets=new_starts, timeout_ms=round(timeout_s * 1000 / 2)
+    )
+    results = protocol.call_once(request, leader, timeout_s)
     return {
-        (topic, row.partition_index): row.error_code for entry in response.topics for row in entry.partitions
+        key: ErrorCode.NONE if isinstance(result, int) else result.code for key, result in results.items()
     }

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any
 
 import click
 
@@ -21,24 +22,15 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.committed import Offsets
 from strandline_cli.client.admin.groups import SHARE, Group, Member
-from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check, error_of
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 from strandline_cli.client.positions import Partition
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.kafka.requests.configs import Resource
+from strandline_cli.kafka.requests.groups import ShareOffset, alter_share_offsets, read_share_offsets
 from strandline_cluster.group_config import DROPPED_PREFIX
 
-_GROUP_RESOURCE = 32
-"""The resource type of a group in DescribeConfigs."""
 _DROPPED_TIMEOUT_S = 5.0
 """How long `dropped_records` waits for each leader."""
-
-
-class ShareOffset(NamedTuple):
-    """A share group's progress in a partition. `start` is None until the group has used the partition.
-
-    `lag` is None if the broker cannot compute it, as before Kafka 4.2.
-    """
-
-    start: int | None
-    lag: int | None
 
 
 def is_supported(admin: ProtocolAdmin) -> bool:
@@ -76,22 +68,9 @@ def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
 
 def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffset]:
     """Return a group's progress in each of its partitions that the user may describe."""
-    # None instead of a list of topics requests all topics of the group.
-    body = {"groups": [{"group_id": name, "topics": None}]}
-    _, group = admin.send_to_coordinator(name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
-    check(group)
-    offsets = {}
-    for topic in group.topics:
-        for row in topic.partitions:
-            if row.error_code:
-                # A partition has an error while its leader or its share coordinator is unavailable.
-                offset = ShareOffset(start=None, lag=None)
-            else:
-                offset = ShareOffset(
-                    start=_none_if_negative(row.start_offset), lag=_none_if_negative(getattr(row, "lag", -1))
-                )
-            offsets[topic.topic_name, row.partition_index] = offset
-    return offsets
+    results = admin.call(partial(read_share_offsets, group=name))
+    unknown = ShareOffset(start=None, lag=None)
+    return {key: unknown if isinstance(result, RequestError) else result for key, result in results.items()}
 
 
 def dropped_records(
@@ -111,19 +90,12 @@ def dropped_records(
                 for topic in topics
                 for number in topics[topic]
             }
-            resource = {
-                "resource_type": _GROUP_RESOURCE,
-                "resource_name": name,
-                "configuration_keys": list(partitions_by_config),
-            }
-            response = admin.send_once(
-                ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, leader, _DROPPED_TIMEOUT_S
+            reported = admin.read_configs(
+                leader, Resource.GROUP, [name], list(partitions_by_config), _DROPPED_TIMEOUT_S
             )
-            counts |= {
-                partitions_by_config[row.name]: int(row.value)
-                for row in response.results[0].configs
-                if row.name in partitions_by_config
-            }
+            for config, value in reported.get(name, {}).items():
+                if config in partitions_by_config and value is not None:
+                    counts[partitions_by_config[config]] = int(value)
     return counts
 
 
@@ -132,20 +104,7 @@ def alter_offsets(admin: ProtocolAdmin, name: str, offsets: Offsets) -> None:
 
     If the group does not exist, the coordinator creates it.
     """
-    by_topic: dict[str, list[dict[str, int]]] = {}
-    for (topic, number), offset in offsets.items():
-        by_topic.setdefault(topic, []).append({"partition_index": number, "start_offset": offset})
-    topics = [{"topic_name": topic, "partitions": rows} for topic, rows in by_topic.items()]
-    _, response = admin.send_to_coordinator(
-        name, ApiKey.ALTER_SHARE_GROUP_OFFSETS, {"group_id": name, "topics": topics}
-    )
-    check(response)
-    for result in response.responses:
-        for row in result.partitions:
-            if row.error_code:
-                raise error_of(
-                    row.error_code, row.error_message, f"{result.topic_name}-{row.partition_index}"
-                )
+    admin.call(partial(alter_share_offsets, group=name, offsets=offsets))
 
 
 def delete_offsets(admin: ProtocolAdmin, name: str, topic: str) -> None:
@@ -160,8 +119,3 @@ def delete_offsets(admin: ProtocolAdmin, name: str, topic: str) -> None:
 def _only_group(response: Any) -> Any:
     """Return the group's entry in the response to a request that named one group."""
     return response.groups[0]
-
-
-def _none_if_negative(value: int) -> int | None:
-    """Return an offset or a lag from a response, in which -1 means unknown."""
-    return value if value >= 0 else None

@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -29,6 +30,7 @@ from strandline_cli.client.counting import lags, sample_counts
 from strandline_cli.client.lookups import find_topic, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import UnknownTopicError, explain, failed, result_of
+from strandline_cli.kafka.requests.topics import read_sizes
 from strandline_cluster.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
@@ -40,6 +42,7 @@ MAX_COUNTED_OFFSETS: Final = 2_000
 # offset on the leader's volume, and the last offset in the bucket.
 _EARLIEST_LOCAL: Final = -4
 _LATEST_TIERED: Final = -5
+_TIER_QUERIES_VERSION: Final = 9
 _METADATA_WAIT_S: Final = 5.0
 """The longest time that `wait_for_partitions` waits, for all topics together."""
 _METADATA_POLL_S: Final = 0.05
@@ -236,7 +239,7 @@ def count_ranges(
 
 def tier_offsets(admin: ProtocolAdmin, leaders: Mapping[Partition, int]) -> dict[Partition, TierOffsets]:
     """Return the tiers of each partition. The result is empty for brokers before Kafka 3.9, which cannot report them."""
-    if not admin.supports(ApiKey.LIST_OFFSETS):
+    if not admin.supports(ApiKey.LIST_OFFSETS, _TIER_QUERIES_VERSION):
         return {}
     volume_starts = _list_special_offsets(admin, leaders, _EARLIEST_LOCAL)
     last_uploaded = _list_special_offsets(admin, leaders, _LATEST_TIERED)
@@ -254,40 +257,22 @@ def _list_special_offsets(
 
     A partition is omitted if its leader reports an error or has no such offset, as when nothing is uploaded yet.
     """
-    offsets = {}
-    for leader, numbers_by_topic in _group_by_leader(leaders).items():
-        requested = []
-        for name, numbers in numbers_by_topic.items():
-            rows = [{"partition_index": number, "timestamp": timestamp} for number in numbers]
-            requested.append({"name": name, "partitions": rows})
-        # The replica id -1 identifies a client, as opposed to a follower.
-        response = admin.send(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": requested}, leader)
-        for topic in response.topics:
-            for row in topic.partitions:
-                if not row.error_code and row.offset >= 0:
-                    offsets[topic.name, row.partition_index] = row.offset
+    from strandline_cli.kafka.requests.offsets import ListedOffset, list_offsets_at  # It loads asyncio.
+
+    offsets: dict[Partition, int] = {}
+    for broker in set(leaders.values()):
+        keys = [partition for partition, leader in leaders.items() if leader == broker]
+        results = admin.call(partial(list_offsets_at, broker=broker, keys=keys, which=timestamp), broker)
+        offsets |= {key: result.offset for key, result in results.items() if isinstance(result, ListedOffset)}
     return offsets
-
-
-def _group_by_leader(leaders: Mapping[Partition, int]) -> dict[int, dict[str, list[int]]]:
-    by_leader: dict[int, dict[str, list[int]]] = {}
-    for (topic, number), leader in leaders.items():
-        by_leader.setdefault(leader, {}).setdefault(topic, []).append(number)
-    return by_leader
 
 
 def local_sizes(
     admin: ProtocolAdmin, broker: int, numbers_by_topic: Mapping[str, list[int]], timeout_s: float
 ) -> dict[Partition, int]:
     """Return the bytes of partitions on a broker's volume. That needs the permission Describe on the cluster."""
-    requested = [{"topic": name, "partitions": numbers} for name, numbers in numbers_by_topic.items()]
-    response = admin.send_once(ApiKey.DESCRIBE_LOG_DIRS, {"topics": requested}, broker, timeout_s)
-    sizes = {}
-    for directory in response.results:
-        for topic in directory.topics:
-            for row in topic.partitions:
-                sizes[topic.name, row.partition_index] = row.partition_size
-    return sizes
+    keys = [(topic, number) for topic, numbers in numbers_by_topic.items() for number in numbers]
+    return admin.call_once(partial(read_sizes, broker=broker, keys=keys), broker, timeout_s)
 
 
 def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:

@@ -22,17 +22,11 @@ import click
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cli.client.admin.protocol_admin import (
-    RETRIABLE,
-    BrokerError,
-    KeyType,
-    ProtocolAdmin,
-    check,
-    error_of,
-)
+from strandline_cli.client.admin.protocol_admin import RETRIABLE, BrokerError, ProtocolAdmin, check, error_of
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import explain, failed
+from strandline_cli.kafka.model import KeyType
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -19,6 +19,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.security.users import ScramMechanism
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
+from strandline_cli.kafka.requests.access import list_scram_users
 
 _MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """The number of each mechanism in Kafka's protocol."""
@@ -27,14 +28,10 @@ _SALT_BYTES: Final = 32
 
 def list_users(admin: ProtocolAdmin) -> dict[str, list[str]]:
     """Return each user's mechanisms. This needs the permission Describe on the cluster."""
-    # None instead of a list of names requests all users.
-    response = admin.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
-    check(response)
-    mechanisms_by_user = {}
-    for user in response.results:
-        numbers = {credential.mechanism for credential in user.credential_infos}
-        mechanisms_by_user[user.user] = [name for name, number in _MECHANISMS.items() if number in numbers]
-    return mechanisms_by_user
+    return {
+        user: [name for name, number in _MECHANISMS.items() if number in numbers]
+        for user, numbers in admin.call(list_scram_users).items()
+    }
 
 
 def set_password(admin: ProtocolAdmin, name: str, password: str, mechanism: str, iterations: int) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from strandline_broker.errors import DecodeError
 from strandline_broker.wire import batch
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.compression import Compression
@@ -10,10 +11,14 @@ from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.kafka.model import Setting
 from strandline_cli.mirror import checkpoint, older_sources, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.rules import Comparison, Evidence
+from strandline_cli.mirror.rules import Evidence
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.status import Problem, Reason
+from strandline_cli.reading.batches import LogOffsets, intact_batches
+from strandline_cli.reading.history import Comparison
 from strandline_cluster.acl import AclRule, Operation, PatternType, Permission, ResourceType
+
+LOG = LogOffsets(0, 2000, 2000)
 
 
 def build(*offsets, value=b"v", **fields):
@@ -23,21 +28,27 @@ def build(*offsets, value=b"v", **fields):
 
 def test_whole_batches_are_taken_with_their_newest_epoch_and_first_gap():
     wanted = build(2, 3, leader_epoch=1) + build(6, leader_epoch=4) + build(7, leader_epoch=4)
-    chunk = rules.take_batches("t-0", build(0, 1) + wanted + build(8)[:-1], 2, None, 2000)
+    chunk = rules.take_batches("t-0", build(0, 1) + wanted + build(8)[:-1], 2, None)
     assert chunk == rules.Chunk(wanted, 8, 4, 6, 4)
-    assert rules.take_batches("t-0", build(2)[:30], 2, None, 2000) is None
-    assert rules.take_batches("t-0", build(2, 3), 3, None, 2000).reason is Reason.DIVERGED
+    assert rules.take_batches("t-0", build(2)[:30], 2, None) is None
+    assert rules.take_batches("t-0", build(2, 3), 3, None).reason is Reason.DIVERGED
+
+
+def reason_for(records):
+    with pytest.raises(DecodeError) as raised:
+        intact_batches(records, 1, LOG)
+    return rules.unreadable("t-0", 1, raised.value).reason
 
 
 def test_batches_before_an_old_format_are_copied_before_the_stall():
     old = bytes(16) + b"\x01" + bytes(17)
-    assert rules.take_batches("t-0", build(0) + old, 0, None, 2000).end == 1
-    assert rules.take_batches("t-0", old, 1, None, 2000).reason is Reason.OLD_MESSAGE_FORMAT
+    assert intact_batches(build(0) + old, 0, LOG).data == build(0)
+    assert reason_for(old) is Reason.OLD_MESSAGE_FORMAT
 
 
 @pytest.mark.parametrize(("cut", "offsets"), [(1, [0]), (2, [0, 1]), (4, [0, 1]), (6, [0, 1, 5])])
 def test_a_cut_ends_the_log_exactly(cut, offsets):
-    chunk = rules.take_batches("t-0", build(0, 1, compression=Compression.LZ4) + build(5, 6), 0, cut, 2000)
+    chunk = rules.take_batches("t-0", build(0, 1, compression=Compression.LZ4) + build(5, 6), 0, cut)
     parts = [chunk.records[at : at + header.size] for at, header in batch.iter_batches(chunk.records)]
     assert [record.offset for part in parts for record in batch.iter_records(part)] == offsets
     assert chunk.end == batch.read_header(parts[-1]).next_offset == cut
@@ -177,21 +188,12 @@ def test_an_old_message_format_is_recognized(version, is_old):
 def test_a_flipped_bit_is_damage_in_the_source(position):
     damaged = bytearray(build(1))
     damaged[position] ^= 2
-    assert rules.take_batches("t-0", build(0) + damaged + build(2), 0, None, 2000).end == 1
-    assert rules.take_batches("t-0", damaged + build(2), 1, None, 2000).reason is Reason.SOURCE_DAMAGED
+    assert intact_batches(build(0) + damaged + build(2), 0, LOG).data == build(0)
+    assert reason_for(damaged + build(2)) is Reason.SOURCE_DAMAGED
 
 
 def test_overlapping_batches_are_damage_in_the_source_and_no_divergence():
-    records = build(0) + build(1 + 1024) + build(2)
-    assert rules.take_batches("t-0", records, 0, None, 2000).reason is Reason.SOURCE_DAMAGED
-
-
-def test_an_offset_beyond_the_high_watermark_is_not_copied_as_a_gap():
-    damaged = build(1 + 1024)
-    assert rules.take_batches("t-0", build(0) + damaged, 0, None, high_watermark=2).end == 1
-    assert rules.take_batches("t-0", damaged, 1, None, high_watermark=2).reason is Reason.SOURCE_DAMAGED
-    # The high watermark of a response may be older than its records.
-    assert rules.take_batches("t-0", build(1) + build(2), 1, None, high_watermark=2).end == 3
+    assert reason_for(build(1 + 1024) + build(2)) is Reason.SOURCE_DAMAGED
 
 
 def test_a_checkpoint_belongs_to_one_topic_id():

@@ -1,5 +1,6 @@
 """The warning for offsets of a table's group that cannot be committed."""
 
+import random
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -15,7 +16,8 @@ SPEC = SimpleNamespace(topic="orders", group="shop.orders.table")
 
 def warning_after(*outcomes):
     responses = [code and RequestError("source", code.name, code) for code in outcomes]
-    cluster = SimpleNamespace(send_to_coordinator=AsyncMock(side_effect=responses))
+    connections = SimpleNamespace(rng=random.Random(0))
+    cluster = SimpleNamespace(connections=connections, send_to_coordinator=AsyncMock(side_effect=responses))
     return virtual_run.run(commit_group_offsets(cluster, SPEC, {0: 7}))
 
 

@@ -6,7 +6,7 @@ import pytest
 from tests.harness.tables import spec_of
 
 from strandline_broker.wire.batch import Record, build_batch, read_header
-from strandline_cli.mirror.rules import Comparison
+from strandline_cli.reading.history import Comparison
 from strandline_cli.reading.source import Slice
 from strandline_cli.table import history, losses
 from strandline_cli.table.checkpoint import BatchDigest, Position
