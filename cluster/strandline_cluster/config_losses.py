@@ -1,4 +1,4 @@
-"""Describes what a change of a topic's settings gives up, and whether a restore forbids it (design 7.9). Pure.
+"""Describes what a change of a topic's settings gives up, and whether a restore forbids it (design 7.13). Pure.
 
 A change is a *loss* if it deletes records earlier or lowers durability, for example a shorter `retention.ms`.
 

@@ -23,7 +23,7 @@ ANNOTATION_NEEDS_AUTHORIZATION: Final = "strandline.io/needs-authorization"
 ANNOTATION_RESTORED_AS_OF: Final = "strandline.io/restored-as-of"
 """Set on the ClusterState by `tier restore --as-of`, which writes no status."""
 ANNOTATION_TEMPORARY: Final = "strandline.io/temporary"
-"""Set to "true" on the ClusterState of a cluster that only brings back single topics (design 7.9)."""
+"""Set to "true" on the ClusterState of a cluster that only brings back single topics (design 7.13)."""
 ANNOTATION_ACCEPT_RETENTION: Final = "strandline.io/accept-retention"
 """Set by a user on a Topic or a Cluster, to accept a shorter retention after a restore to an earlier time.
 

@@ -143,15 +143,13 @@ def _section_blocks(section: _Section, common: Sequence[_Option], shared: Sequen
 
 
 def _help_block(context: click.Context, options: Sequence[_Option]) -> str:
-    """Return the output of `--help` with only the given options."""
+    """Return the output of `--help` with only the given options. Subcommands have their own sections."""
     command, formatter = context.command, context.make_formatter()
     command.format_usage(context, formatter)
     command.format_help_text(context, formatter)
     if options:
         with formatter.section("Options"):
             _write_options(formatter, options)
-    if isinstance(command, click.Group):
-        command.format_commands(context, formatter)
     command.format_epilog(context, formatter)
     return f"```text\n{formatter.getvalue()}```"
 

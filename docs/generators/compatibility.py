@@ -79,8 +79,6 @@ def _paragraph(docstring: str, start: str) -> str:
 
 
 def _permissions(key: ApiKey) -> str:
-    if key not in SERVED_APIS:
-        return ""
     return ", and ".join(" or ".join(map(str, alternatives)) for alternatives in SERVED_APIS[key].permissions)
 
 
@@ -88,17 +86,15 @@ def compatibility_page(handlers: Iterable[Handler]) -> str:
     """Return the table of Kafka's APIs with the supported versions and the required permissions."""
     served = {handler.key: _versions(handler.min_version, handler.max_version) for handler in handlers}
     rows = [
-        (
-            str(int(api.key)),
-            api.key.display_name,
-            served.get(api.key, "-"),
-            _versions(api.min_version, api.max_version),
-            _permissions(api.key),
-        )
-        for api in KAFKA_RANGES
+        (str(int(key)), key.display_name, versions, _permissions(key)) for key, versions in served.items()
     ]
-    apis = table(("key", "API", "Strandline", "Kafka 4.2", "permission"), rows)
-    return page("Kafka compatibility", _SOURCE, _INTRODUCTION, apis, _REMARKS)
+    apis = table(("key", "API", "versions", "permission"), rows)
+    missing = ", ".join(
+        f"{api.key.display_name} ({int(api.key)})" for api in KAFKA_RANGES if api.key not in served
+    )
+    return page(
+        "Kafka compatibility", _SOURCE, _INTRODUCTION, apis, f"**Not supported:** {missing}.", _REMARKS
+    )
 
 
 def differences_page(handlers: Iterable[Handler]) -> str:

@@ -735,7 +735,7 @@ class Tiering:
             self._seal_if_due(archiver)
 
     def _keeps_restored_records(self, archiver: Archiver) -> bool:
-        """Return whether a restore to an earlier time has turned retention off or paused it (design 7.9)."""
+        """Return whether a restore to an earlier time has turned retention off or paused it (design 7.13)."""
         if self._is_temporary():
             return True
         if not self._is_retention_paused():

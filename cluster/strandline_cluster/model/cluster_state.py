@@ -148,7 +148,7 @@ class ClusterState:
     restore: RestoreStatus | None = None
     # When the cluster was restored from a bucket, or 0.
     restored_at_ms: int = 0
-    # The earlier point in time to which the cluster was restored, or empty if there is none (design 7.9).
+    # The earlier point in time to which the cluster was restored, or empty if there is none (design 7.13).
     restored_as_of: str = ""
     # Whether the cluster was restored only so that records can be copied out of it. Such a cluster applies no retention,
     # because the records could otherwise expire before they are copied.

@@ -50,12 +50,14 @@ def test_every_handler_states_its_differences() -> None:
     assert [handler.key.display_name for handler in read_handlers() if not handler.differences] == []
 
 
-def test_the_table_has_every_api_of_kafka() -> None:
+def test_the_page_has_every_api_of_kafka() -> None:
     handlers = [Handler(ApiKey.FETCH, 4, 18, "none known.", "")]
     page = compatibility_page(handlers)
-    assert "| 1 | Fetch | 4-18 | 4-18 |" in page
-    assert "| 47 | OffsetDelete | - | 0 |" in page
-    assert page.count("\n| ") == len(KAFKA_RANGES) + 1
+    assert "| 1 | Fetch | 4-18 | Read Topic |" in page
+    unsupported = page.partition("**Not supported:**")[2]
+    assert [api.key for api in KAFKA_RANGES if f" {api.key.display_name} (" not in unsupported] == [
+        ApiKey.FETCH
+    ]
     assert differences_page(handlers).endswith("## Fetch\n\nNone known.\n")
 
 

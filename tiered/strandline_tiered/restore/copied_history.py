@@ -1,4 +1,4 @@
-"""Detects that a bucket is a copy which lacks the state of the time that a user wants to restore (design 7.9).
+"""Detects that a bucket is a copy which lacks the state of the time that a user wants to restore (design 7.13).
 
 A restore to an earlier time relies on the times at which the bucket received its objects. In a copy, these times
 mislead. Suppose that `aws s3 sync` runs at 01:00 and at 02:00, and call each run a *pass*. As of 01:30, the copy shows

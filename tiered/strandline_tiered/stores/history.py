@@ -1,4 +1,4 @@
-"""Reads a versioned bucket as it was at an earlier time, so that a restore can recover deleted data (design 7.9).
+"""Reads a versioned bucket as it was at an earlier time, so that a restore can recover deleted data (design 7.13).
 
 A versioned bucket keeps the content of a deleted object as a *version*, and records the deletion as a *delete marker*.
 `History` is the interface to these versions. Two classes present them as an ordinary `ObjectStore`, so the usual restore

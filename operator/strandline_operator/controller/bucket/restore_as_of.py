@@ -1,4 +1,4 @@
-"""Reports the two problems of a restore to an earlier time, `spec.bootstrap.asOf` (design 7.9). It does no I/O.
+"""Reports the two problems of a restore to an earlier time, `spec.bootstrap.asOf` (design 7.13). It does no I/O.
 
 `asOf` applies only when a new Cluster is restored from the bucket. A user who sets it on a running Cluster may believe
 that the data was rolled back, so the Cluster reports that nothing has changed.
