@@ -24,7 +24,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.replica.skips import Skips
 from strandline_broker.seams.clock import Clock
-from strandline_broker.share.failures import FailedRecords
+from strandline_broker.share.failures import ExpiredLocks, FailedRecords
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import Registry
 from strandline_cluster.store import ClusterStore
@@ -453,6 +453,10 @@ class BrokerApi(Protocol):
 
         The counts cover only what this broker saw as the leader of those partitions. None means that they are unknown.
         """
+        ...
+
+    def expired_locks(self) -> dict[str, dict[tuple[str, int], ExpiredLocks]]:
+        """Return the locks that have expired on this broker, by share group and then by topic and partition."""
         ...
 
     def share_failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:

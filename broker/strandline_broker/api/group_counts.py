@@ -16,16 +16,26 @@ The plain key only confirms that this broker has that kind of count. The counts 
 `KEY.TOPIC-PARTITION`. If a group has lost 50 records in partition 3 of the topic "orders", for example, the entry
 "strandline.lost.orders-3" has the value 50. A count of zero has no entry, and an unknown count has a null value.
 
+The response for `strandline.lost` also has what a client needs to arrive at the lag of the metrics:
+`strandline.join-offset`, `strandline.counted-from` and `strandline.empty-offsets`. Each is absent if it has no entries.
+
 This module collects the counts, and the handler of DescribeConfigs turns them into entries.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Mapping
 from typing import TypeAlias
 
 from strandline_broker.api.context import BrokerApi
+from strandline_broker.coordinator.activity_report import ActivityReport
+from strandline_broker.coordinator.losses import EmptyOffsets
+from strandline_broker.errors import KafkaError
 from strandline_cluster.group_config import (
+    COUNTED_FROM_KEY,
+    EMPTY_OFFSETS_KEY,
+    JOIN_OFFSET_KEY,
     LOST_KEY,
     SHARE_DEAD_LETTERS_KEY,
     SHARE_DROPPED_KEY,
@@ -52,7 +62,32 @@ async def consumer_group_counts(broker: BrokerApi, names: Collection[str]) -> di
             counts[SKIPPED_KEY] = {partition: skip.records for partition, skip in skipped.items()} | unknown
             counts[SKIPPED_START_KEY] = {partition: skip.start for partition, skip in skipped.items()}
             counts[SKIPPED_END_KEY] = {partition: skip.end for partition, skip in skipped.items()}
+        with contextlib.suppress(KafkaError):  # the group has just moved to another coordinator
+            if join_offsets := broker.groups.shard(name).current_join_offsets(name):
+                counts[JOIN_OFFSET_KEY] = join_offsets
+    empty_by_group: dict[str, dict[tuple[str, int], EmptyOffsets]] = {}
+    for key, empty in (await broker.groups.losses.count_empty_offsets(report)).items():
+        empty_by_group.setdefault(key.group_id, {})[key.topic, key.partition] = empty
+    for name, by_partition in empty_by_group.items():
+        by_group[name][COUNTED_FROM_KEY] = {
+            partition: empty.start for partition, empty in by_partition.items()
+        }
+        by_group[name][EMPTY_OFFSETS_KEY] = {
+            partition: empty.number for partition, empty in by_partition.items()
+        }
     return by_group
+
+
+def coordinator_activity(broker: BrokerApi, name: str) -> ActivityReport:
+    """Return a group's progress and rebalances. The report is empty unless this broker coordinates the group."""
+    try:
+        broker.groups.shard(name)
+    except KafkaError:
+        return ActivityReport()
+    watcher = broker.groups.activity
+    return ActivityReport(
+        is_coordinator=True, partitions=watcher.partitions(name), triggers=watcher.triggers(name)
+    )
 
 
 def share_group_counts(broker: BrokerApi, names: Collection[str]) -> dict[str, GroupCounts]:

@@ -20,6 +20,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
+from strandline_broker.coordinator.activity import ActivityWatcher
 from strandline_broker.coordinator.loading import OffsetAlignments, SnapshotSource
 from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
@@ -120,6 +121,9 @@ class GroupCoordinator:
             alignments=alignments,
         )
         self.losses = LossChecker(self._runtime, view, OffsetQueries(own_id, view, replicas, connect))
+        self.activity = ActivityWatcher(
+            self._runtime, view, OffsetQueries(own_id, view, replicas, connect), clock
+        )
         self._stop_listening = view.on_change(self._on_change)
 
     # -- requests ------------------------------------------------------------------------------------------------------
@@ -237,9 +241,11 @@ class GroupCoordinator:
             await self._share_lifecycle.close()
         self.end_offsets.close()
         self.losses.close()
+        self.activity.close()
 
     def _on_active(self, slot: Slot[GroupShard]) -> None:
         slot.machine.losses.start(self.losses.wake)
+        slot.machine.report_to(self.activity)
         self._forget_offsets(slot)
         self._resume_share_groups(slot)
 

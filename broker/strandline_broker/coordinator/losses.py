@@ -80,10 +80,19 @@ class LossReport(NamedTuple):
 
     None until all brokers support format 8, because older leaders report no jumps.
     """
+    logs: dict[tuple[str, int], range]
+    """The offsets that exist in the groups' partitions, as far as their leaders have responded."""
+
+
+class EmptyOffsets(NamedTuple):
+    """Of the offsets from `start` on, at least `number` are markers or were aborted, compacted or deleted."""
+
+    start: int
+    number: int
 
 
 class _Offset(NamedTuple):
-    """A committed offset in an existing topic."""
+    """A committed offset or join offset in an existing topic."""
 
     shard: GroupShard
     key: OffsetKey
@@ -155,7 +164,10 @@ class LossChecker:
         async for entry in _paced(self._offsets(groups)):
             ledger, key = entry.shard.losses, entry.key
             log = logs.get((key.topic, key.partition))
-            if log is None or ledger.needs_check(key, entry.offset, entry.topic_id, log):
+            if not entry.shard.has_commits(key.group_id):
+                # The application may store its offsets elsewhere, so a deletion after its join offset proves no loss.
+                add(key, 0 if log is not None and log.start <= entry.offset else None)
+            elif log is None or ledger.needs_check(key, entry.offset, entry.topic_id, log):
                 due.append(entry)
             else:
                 add(key, ledger.count(key, entry.topic_id))
@@ -166,14 +178,14 @@ class LossChecker:
         active = set(self._shards())
         lost = {group_id: losses[group_id] for shard, group_id in groups if shard in active}
         skipped = self._skipped(lost) if self._view.format_version >= FORMAT_8 else None
-        return LossReport(lost, skipped)
+        return LossReport(lost, skipped, logs)
 
     def _coordinated_groups(self, group_ids: Collection[str] | None) -> list[tuple[GroupShard, str]]:
         """Return those of the groups that this broker coordinates, with their shards. None means all with offsets."""
         groups: list[tuple[GroupShard, str]] = []
         for shard in self._shards():
             if group_ids is None:
-                groups += [(shard, group_id) for group_id in shard.groups_with_offsets()]
+                groups += [(shard, group_id) for group_id in shard.groups_with_positions()]
             else:
                 groups += [(shard, group_id) for group_id in group_ids if shard.has_group(group_id)]
         return groups
@@ -200,6 +212,31 @@ class LossChecker:
                 ranges[name] = range(start.offset, end.offset)
         return ranges
 
+    async def log_starts(self, partitions: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
+        """Return the log start of the partitions whose leaders respond."""
+        starts = await self._queries.run((Query(*name, EARLIEST) for name in partitions), set())
+        return {(query.topic, query.partition): result.offset for query, result in starts.items()}
+
+    async def count_empty_offsets(self, report: LossReport) -> dict[OffsetKey, EmptyOffsets]:
+        """Count the offsets that are not part of the reported groups' lag. A position without any is omitted."""
+        starts: dict[_Offset, int] = {}
+        async for entry in _paced(self._offsets(self._coordinated_groups(report.lost))):
+            log = report.logs.get((entry.key.topic, entry.key.partition))
+            if log and 0 <= entry.offset < log.stop and len(starts) < _MAX_COUNTS:
+                starts[entry] = max(entry.offset, log.start)
+        queries = {
+            entry: Query(entry.key.topic, entry.key.partition, COUNT_FROM - start)
+            for entry, start in starts.items()
+        }
+        counts = await self._queries.run(queries.values(), set())
+        empty = {}
+        for entry, query in queries.items():
+            if query in counts:
+                records, end = counts[query]
+                if end - entry.offset > records:
+                    empty[entry.key] = EmptyOffsets(entry.offset, end - entry.offset - records)
+        return empty
+
     def close(self) -> None:
         """Close the connections to other brokers."""
         self._queries.close()
@@ -209,7 +246,7 @@ class LossChecker:
 
     def _offsets(self, groups: Iterable[tuple[GroupShard, str]]) -> Iterator[_Offset]:
         for shard, group_id in groups:
-            for name, offsets in shard.committed_offsets(group_id).items():
+            for name, offsets in shard.positions(group_id).items():
                 topic_id = self._consumed_topic_id(group_id, name)
                 if topic_id is not None:
                     for index, offset in offsets.items():

@@ -20,7 +20,8 @@ the log start are therefore reported as lost at once, but only *provisionally*. 
 | a consumer advances | the skips that the commit passes |
 | the same, but the group had no members when it was overtaken, or the leader has changed since | the provisional count |
 | a *reset*: the commit goes backwards, or comes from a tool | all offsets from the former offset to the log start |
-| the group's first commit in the partition | nothing |
+| the group's first commit in the partition | as if the join offset (`group.join_offsets`) had been committed before |
+| the same, but below the join offset or without one | nothing |
 
 So a late commit loses nothing, and neither does an application that deletes what it has read. Compaction loses nothing
 either, because it does not move the log start. A reset adds no skipped records, because it is deliberate. A reset backwards
@@ -60,11 +61,11 @@ _NOTHING_UNREAD: Final = 1 << 63
 class Offsets(Protocol):
     """What the ledger reads from the `OffsetStore` that owns it."""
 
-    def current(self, key: OffsetKey) -> OffsetValue | None:
-        """Return the offset that readers see."""
+    def position(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the committed offset or, before the first commit, the join offset."""
 
-    def newest(self, key: OffsetKey) -> OffsetValue | None:
-        """Return the offset as it will be once all pending appends are committed."""
+    def newest_position(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the position as it will be once all pending appends are committed."""
 
     def is_unstable(self, key: OffsetKey) -> bool:
         """Whether a pending append or an open transaction may change the offset."""
@@ -177,9 +178,15 @@ class _Counts:
         self._losses.pop(key, None)
         self._unstored.pop(key, None)
 
+    def delete(self, key: OffsetKey) -> None:
+        """Drop a count. If the log has it, a later `write` appends its tombstone."""
+        self.forget(key)
+        if key in self._in_log:
+            self._unstored[key] = None
+
     def delete_orphans(self) -> None:
         """Delete the counts that have no offset. An older broker deletes offsets without their counts."""
-        orphans = [key for key in self._losses if self._offsets.current(key) is None]
+        orphans = [key for key in self._losses if self._offsets.position(key) is None]
         for key in orphans:
             del self._losses[key]
             self._unstored[key] = None
@@ -199,7 +206,7 @@ class _Counts:
         for key in keys:
             del self._unstored[key]
             # The offset may be gone, or its deletion may be in flight. Its count must not outlive it in the log.
-            if key in self._losses and self._offsets.newest(key) is not None:
+            if key in self._losses and self._offsets.newest_position(key) is not None:
                 self._in_log.add(key)
                 out.record(encode_loss_key(key), encode_loss_value(self._losses[key]))
             else:
@@ -252,6 +259,11 @@ class LossLedger:
         self._on_urgent = on_urgent
         self._counts.delete_orphans()
 
+    @property
+    def is_started(self) -> bool:
+        """Whether the shard has finished loading."""
+        return self._on_urgent is not None
+
     def note_commit(
         self, key: OffsetKey, old: OffsetValue | None, new: OffsetValue, committer: Committer
     ) -> None:
@@ -290,6 +302,11 @@ class LossLedger:
         """Drop everything about a deleted offset."""
         self.dismiss(key)
         self._counts.forget(key)
+
+    def forget_join_offset(self, key: OffsetKey) -> None:
+        """Drop what was found out about a join offset from which the group does not continue."""
+        self.dismiss(key)
+        self._counts.delete(key)
 
     def dismiss(self, key: OffsetKey) -> None:
         """Remove an offset from all queues and drop the findings of its last check. Its final counts stay."""
@@ -333,7 +350,7 @@ class LossLedger:
 
     def open_check(self, key: OffsetKey, topic_id: UUID) -> Check | None:
         """Return a check, or None if the group has no offset in the topic with this id."""
-        value = self._offsets.current(key)
+        value = self._offsets.position(key)
         if value is None or value.offset < 0 or not is_same_topic(value.topic_id, topic_id):
             return None
         return Check(key, value.offset, self._moves.get(key), self._counts.get(key, topic_id))

@@ -46,7 +46,8 @@ from strandline_broker.group import requests
 from strandline_broker.group.classic import protocol as classic_protocol
 from strandline_broker.group.classic.group import ClassicGroup, GroupState
 from strandline_broker.group.consumer.group import ConsumerGroup
-from strandline_broker.group.losses import LossLedger
+from strandline_broker.group.join_offsets import JoinOffsets
+from strandline_broker.group.losses import LossLedger, is_same_topic
 from strandline_broker.group.outbox import Committer, Outbox
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
@@ -233,10 +234,19 @@ class OffsetStore:
     `failed_changes`, and the end of a transaction with `end_transaction`.
     """
 
-    __slots__ = ("_in_flight", "_order", "_transaction_counts", "_transactions", "committed", "losses")
+    __slots__ = (
+        "_in_flight",
+        "_order",
+        "_transaction_counts",
+        "_transactions",
+        "committed",
+        "join_offsets",
+        "losses",
+    )
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
+        self.join_offsets = JoinOffsets()
         self.losses = LossLedger(self)
         # By group id and key, the changes in flight as (order, value), oldest first. A value of None is a removal.
         self._in_flight: dict[str, dict[OffsetKey, list[tuple[int, OffsetValue | None]]]] = {}
@@ -276,6 +286,14 @@ class OffsetStore:
         """Return the offset that readers see."""
         entry = self.committed.get(key)
         return None if entry is None else entry[1]
+
+    def position(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the committed offset or, before the first commit, the join offset."""
+        return self.current(key) or self.join_offsets.get(key)
+
+    def newest_position(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the position as it will be once all pending appends are committed."""
+        return self.newest(key) or self.join_offsets.get(key)
 
     def keys_of_group(self, group_id: str) -> list[OffsetKey]:
         """Return the keys of a group's offsets, taking pending appends and open transactions into account."""
@@ -354,6 +372,24 @@ class OffsetStore:
         for key, change in changes:
             self._remove_in_flight(key, change)
 
+    def drop_join_offset(self, key: OffsetKey) -> None:
+        """Remove a join offset, if it exists, with the records that were counted as lost from there."""
+        if self.join_offsets.pop(key) is not None and self.current(key) is None:
+            self.losses.forget_join_offset(key)
+
+    def _put_committed(self, key: OffsetKey, order: int, value: OffsetValue, committer: Committer) -> None:
+        """Make an offset visible. The first commit in a partition replaces its join offset."""
+        replaced = self.committed.put(key, order, value)
+        join_offset = self.join_offsets.pop(key)
+        if replaced is None and join_offset is not None:
+            if join_offset.offset <= value.offset and is_same_topic(join_offset.topic_id, value.topic_id):
+                replaced = join_offset
+            elif (
+                self.losses.is_started
+            ):  # During a replay, the count may belong to commits that were compacted.
+                self.losses.forget_join_offset(key)
+        self.losses.note_commit(key, replaced, value, committer)
+
     def _remove_in_flight(self, key: OffsetKey, change: tuple[int, OffsetValue | None]) -> None:
         group = self._in_flight[key.group_id]
         changes = group[key]
@@ -366,6 +402,7 @@ class OffsetStore:
     def _remove_everywhere(self, key: OffsetKey) -> None:
         """Remove an offset, also from open transactions, whose commit would otherwise bring it back."""
         self.committed.remove(key)
+        self.join_offsets.pop(key)
         self.losses.forget(key)
         transaction_count = self._transaction_counts.pop(key, 0)
         if transaction_count:
@@ -388,8 +425,7 @@ class OffsetStore:
         if value is None:
             self._remove_everywhere(key)
         elif producer_id < 0:
-            replaced = self.committed.put(key, order, value)
-            self.losses.note_commit(key, replaced, value, committer)
+            self._put_committed(key, order, value, committer)
         else:
             table = self._transactions.setdefault(producer_id, OffsetTable())
             if table.get(key) is None:
@@ -407,8 +443,7 @@ class OffsetStore:
                 del self._transaction_counts[key]
             current = self.committed.get(key)
             if committed and (current is None or order > current[0]):
-                replaced = self.committed.put(key, order, value)
-                self.losses.note_commit(key, replaced, value, Committer.MEMBER)
+                self._put_committed(key, order, value, Committer.MEMBER)
 
 
 def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
@@ -595,11 +630,17 @@ def delete(
     group: Group, offsets: OffsetStore, ticket: Ticket, request: DeleteOffsetsRequest, out: Outbox
 ) -> None:
     """Delete offsets of a group that passed `check_delete`, except for topics to which a member subscribes."""
+    join_keys: dict[str, list[OffsetKey]] = {}
+    for key in offsets.join_offsets.of_group(request.group_id):
+        join_keys.setdefault(key.topic, []).append(key)
     topics = []
     for topic in request.topics:
         error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if group.is_subscribed_to(topic.name) else ErrorCode.NONE
         partitions = tuple(dict.fromkeys(topic.partitions))
         if error is ErrorCode.NONE:
+            # Tools name only the partitions with a commit, because they cannot see join offsets.
+            for key in join_keys.pop(topic.name, ()):
+                offsets.drop_join_offset(key)
             for partition in partitions:
                 key = OffsetKey(request.group_id, topic.name, partition)
                 if offsets.newest(key) is not None or offsets.in_transaction(key):

@@ -19,10 +19,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.rebalances import MAX_TEXT_LENGTH, Cause, Trigger
 from strandline_broker.group.records import OffsetKey, OffsetValue
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 
@@ -119,10 +120,22 @@ class Append:
             callback(error, out)
 
 
+class Client(Protocol):
+    """The fields that identify the client of a member, with either protocol."""
+
+    @property
+    def client_id(self) -> str:
+        """The client's `client.id`."""
+
+    @property
+    def client_host(self) -> str:
+        """The address from which the client connects."""
+
+
 class Outbox:
     """Collects the effects of one input at `now_ms`."""
 
-    __slots__ = ("_timers", "append", "config", "effects", "now_ms")
+    __slots__ = ("_timers", "append", "assigned_group_id", "config", "effects", "now_ms", "triggers")
 
     def __init__(self, config: GroupConfig, timers: TimerTable, now_ms: int) -> None:
         self.config = config
@@ -130,6 +143,19 @@ class Outbox:
         self.effects = Effects()
         self.append = Append(now_ms, self.effects.committed)
         self._timers = timers
+        self.assigned_group_id: str | None = None
+        self.triggers: list[tuple[str, Trigger]] = []
+
+    def note_assignment(self, group_id: str) -> None:
+        """Report that members of a group may have received partitions."""
+        self.assigned_group_id = group_id
+
+    def note_trigger(
+        self, group_id: str, cause: Cause, client: Client, client_reason: str | None = None
+    ) -> None:
+        """Report a change of a member that makes its group rebalance."""
+        client_id, reason = client.client_id[:MAX_TEXT_LENGTH], (client_reason or "")[:MAX_TEXT_LENGTH]
+        self.triggers.append((group_id, Trigger(cause, client_id, client.client_host, reason)))
 
     def note(self, sentence: str) -> None:
         """Add a log message. Pass any text from clients through `errors.quoted` first."""
@@ -174,6 +200,7 @@ class Outbox:
         self.append = Append(self.now_ms, self.effects.committed)
         self.effects.records.clear()
         self.effects.notes.clear()
+        self.triggers.clear()
         aborted.revert(error, self)
 
     def is_armed(self, key: TimerKey) -> bool:

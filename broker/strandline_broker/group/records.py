@@ -13,6 +13,7 @@ with optional tagged fields.
 | 0, 1 | group, topic, partition | 0-4 | 4; 1 if the client set a retention time |
 | 2 | group | 0-4 | 3 |
 | 10001 | lost records of a group, topic, partition | 0 | 0; Strandline's own, since the cluster's format version 7 |
+| 10002 | join offset of a group, topic, partition | as for type 1 | 4; Strandline's own, since format version 9 |
 
 `consumer.records` has the types of consumer groups (KIP-848). All other types are skipped.
 
@@ -34,6 +35,7 @@ _LEGACY_OFFSET_KEY = 0
 _OFFSET_KEY = 1
 _GROUP_KEY = 2
 _LOSS_KEY = 10_001
+_JOIN_KEY = 10_002
 #: The version in which group records are written.
 _GROUP_VALUE_VERSION = 3
 _FIRST_FLEXIBLE_VERSION = 4
@@ -88,6 +90,12 @@ class OffsetValue(NamedTuple):
 
 class LossKey(NamedTuple):
     """The key of a loss record, which counts what a group never read in one partition. See `LossValue`."""
+
+    offset_key: OffsetKey
+
+
+class JoinKey(NamedTuple):
+    """The key of a join offset (`group.join_offsets`). Its value is an `OffsetValue`."""
 
     offset_key: OffsetKey
 
@@ -179,6 +187,11 @@ def encode_offset_value(value: OffsetValue) -> bytes:
     )
 
 
+def encode_join_key(key: OffsetKey) -> bytes:
+    """Encode the key of a join offset, which has the fields of an OffsetCommitKey."""
+    return p.INT16.pack(_JOIN_KEY) + encode_offset_key(*key)[p.INT16.size :]
+
+
 def encode_loss_key(key: OffsetKey) -> bytes:
     """Encode the key of a loss record, which has the fields of an OffsetCommitKey."""
     return p.INT16.pack(_LOSS_KEY) + encode_offset_key(*key)[p.INT16.size :]
@@ -237,15 +250,17 @@ def encode_group_value(value: GroupValue) -> bytes:
     return b"".join(parts)
 
 
-def decode_key(key: bytes) -> OffsetKey | GroupKey | LossKey | None:
+def decode_key(key: bytes) -> OffsetKey | GroupKey | LossKey | JoinKey | None:
     """Decode a record key, or return None for other record types. Raises DecodeError (a ValueError)."""
     try:
         (kind,) = p.INT16.unpack_from(key)
-        if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY, _LOSS_KEY):
+        if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY, _LOSS_KEY, _JOIN_KEY):
             group_id, pos = p.read_string(key, 2)  # after the int16 record type
             topic, pos = p.read_string(key, pos)
             (partition,) = p.INT32.unpack_from(key, pos)
             offset_key = OffsetKey(group_id, topic, partition)
+            if kind == _JOIN_KEY:
+                return JoinKey(offset_key)
             return LossKey(offset_key) if kind == _LOSS_KEY else offset_key
         if kind == _GROUP_KEY:
             return GroupKey(p.read_string(key, 2)[0])

@@ -26,10 +26,11 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import offsets, requests
+from strandline_broker.group.assignments import AssignedPartition, assigned_partitions, has_unsubscribed
 from strandline_broker.group.classic import group as classic_group
 from strandline_broker.group.classic import protocol as classic_protocol
 from strandline_broker.group.classic.group import ClassicGroup
@@ -37,16 +38,20 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import classic_members, heartbeat, membership, migration
 from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.join_offsets import JoinOffsets
 from strandline_broker.group.losses import LossLedger
 from strandline_broker.group.modern.group import ModernGroup
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
 from strandline_broker.group.outbox import Append, FailureBody, Outbox, response_error
+from strandline_broker.group.rebalances import Trigger
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
     GroupKey,
+    JoinKey,
     LossKey,
     OffsetKey,
+    OffsetValue,
     decode_group_value,
     decode_key,
     decode_loss_value,
@@ -86,6 +91,16 @@ _MAX_WAITING_REPLIES = 50_000
 _CONFIRMATIONS_PER_SESSION = 3
 
 
+class Observer(Protocol):
+    """Learns of changes in a shard's groups. It is called during an input, so it must not call the shard."""
+
+    def note_assignment(self, group_id: str) -> None:
+        """Note that members of a group may have received partitions."""
+
+    def note_trigger(self, group_id: str, trigger: Trigger) -> None:
+        """Note that a change of a member makes its group rebalance."""
+
+
 class GroupShard:
     """Groups and committed offsets of one `__consumer_offsets` partition.
 
@@ -113,6 +128,7 @@ class GroupShard:
         self._deleted_topics = DeletedTopics()
         # When the shard last proved, or began to prove, that it can commit. See `_confirm_leadership`.
         self._leadership_confirmed_ms = 0
+        self._observer: Observer | None = None
 
     # -- loading -------------------------------------------------------------------------------------------------
 
@@ -134,6 +150,10 @@ class GroupShard:
             self._offsets.replay(subject, stored, offset, producer_id)
         elif isinstance(subject, LossKey):
             self.losses.replay(subject.offset_key, None if value is None else decode_loss_value(value))
+        elif isinstance(subject, JoinKey):
+            self.join_offsets.replay(
+                subject.offset_key, None if value is None else decode_offset_value(value)
+            )
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
         else:
@@ -182,6 +202,8 @@ class GroupShard:
         """
         out = self._outbox(now_ms)
         self._leadership_confirmed_ms = now_ms
+        for group_id in self.join_offsets.group_ids():
+            self.prune_join_offsets(group_id)
         for group in self._groups.all():
             if isinstance(group, ConsumerGroup):
                 membership.start_timers(group, group.members, out)
@@ -452,6 +474,80 @@ class GroupShard:
         self.losses.write(limit, out)
         return self._finish(out)
 
+    # -- progress of members -------------------------------------------------------------------------------------
+
+    def report_to(self, observer: Observer) -> None:
+        """Report assignments and rebalances from now on."""
+        self._observer = observer
+
+    def groups_with_members(self) -> list[str]:
+        """Return the ids of the groups that are not empty."""
+        return [group.group_id for group in self._groups.all() if not group.is_empty]
+
+    def assigned_partitions(self, group_id: str) -> Iterable[AssignedPartition]:
+        """Return the partitions that the members of a classic group or consumer group own."""
+        group = self._groups.get(group_id)
+        return () if group is None else assigned_partitions(group, self._groups.cluster)
+
+    def position(self, key: OffsetKey, topic_id: bytes) -> OffsetValue | None:
+        """Return the committed offset or else the join offset, unless it belongs to another topic of the same name."""
+        value = self._offsets.position(key)
+        if value is None or (value.topic_id.int and value.topic_id.bytes != topic_id):
+            return None
+        return value
+
+    def positions(self, group_id: str) -> dict[str, dict[int, int]]:
+        """Return the offsets from which a group's lag counts, by topic and partition."""
+        positions = self.committed_offsets(group_id)
+        for (topic, index), offset in self.current_join_offsets(group_id).items():
+            positions.setdefault(topic, {}).setdefault(index, offset)
+        return positions
+
+    def groups_with_positions(self) -> list[str]:
+        """Return the ids of the groups that have committed offsets or join offsets."""
+        return list(dict.fromkeys(self.groups_with_offsets() + self.join_offsets.group_ids()))
+
+    def has_commits(self, group_id: str) -> bool:
+        """Whether a group has a committed offset in any partition."""
+        return bool(self._offsets.committed.of_group(group_id))
+
+    @property
+    def join_offsets(self) -> JoinOffsets:
+        """The ends that partitions without a commit had when they were first assigned."""
+        return self._offsets.join_offsets
+
+    def current_join_offsets(self, group_id: str) -> dict[tuple[str, int], int]:
+        """Return a group's join offsets in existing topics, by topic and partition."""
+        return {
+            (key.topic, key.partition): value.offset
+            for key, value in self.join_offsets.of_group(group_id).items()
+            if value.topic_id.bytes in self._groups.cluster.by_id
+        }
+
+    def note_join_offset(self, key: OffsetKey, value: OffsetValue) -> None:
+        """Set a join offset, unless it became obsolete while the partition's leader was queried."""
+        if not self._is_obsolete_join_offset(key, value):
+            self._offsets.drop_join_offset(key)  # of an earlier topic with this name
+            self.join_offsets.put(key, value)
+
+    def prune_join_offsets(self, group_id: str) -> None:
+        """Remove a group's join offsets that no longer apply."""
+        for key, value in list(self.join_offsets.of_group(group_id).items()):
+            if self._is_obsolete_join_offset(key, value):
+                self._offsets.drop_join_offset(key)
+
+    def _is_obsolete_join_offset(self, key: OffsetKey, value: OffsetValue) -> bool:
+        group = self._groups.get(key.group_id)
+        if group is None or isinstance(group, ShareGroup) or has_unsubscribed(group, key.topic):
+            return True
+        return self._offsets.current(key) is not None or self._deleted_topics.covers(key.topic, value)
+
+    def store_join_offsets(self, limit: int, now_ms: int) -> Effects:
+        """Append at most `limit` changed join offsets. The caller has checked that all brokers support format 9."""
+        out = self._outbox(now_ms)
+        self.join_offsets.write(limit, out)
+        return self._finish(out)
+
     # -- share state ---------------------------------------------------------------------------------------------
 
     def share_group(self, group_id: str) -> ShareGroup:
@@ -606,6 +702,7 @@ class GroupShard:
             for key in self._offsets.keys_of_group(group_id):
                 self._offsets.write(key, None, out)
             self._groups.delete(group, out)
+            self.prune_join_offsets(group_id)
             out.reply_when_committed(ticket, result(ErrorCode.NONE), result)
         return self._finish(out)
 
@@ -757,6 +854,7 @@ class GroupShard:
             has_no_offsets = offsets.expire_group(group, self._offsets, _STEP_RECORDS, out)
             if has_no_offsets and group.is_empty:
                 self._groups.delete(group, out)
+                self.prune_join_offsets(group.group_id)
             elif len(out.effects.records) >= _STEP_RECORDS:
                 # The batch is full, and the group may have more expired offsets. The next step starts with it again.
                 self._to_sweep.appendleft(group.group_id)
@@ -790,6 +888,11 @@ class GroupShard:
 
     def _finish(self, out: Outbox) -> Effects:
         """End an input: return its effects, and remember its append until the runtime reports the outcome."""
+        if self._observer is not None:
+            for group_id, trigger in out.triggers:
+                self._observer.note_trigger(group_id, trigger)
+            if out.assigned_group_id is not None:
+                self._observer.note_assignment(out.assigned_group_id)
         effects, append = out.finish()
         if append is not None:
             self._pending_appends[append] = None

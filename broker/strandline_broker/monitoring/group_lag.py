@@ -1,7 +1,9 @@
 """Computes consumer lag by group and topic, for the groups that this broker coordinates.
 
 Lag is the number of records that a consumer has yet to receive, summed over the partitions for which the group has
-committed an offset. Subtracting the committed offset from the high watermark would overstate it, because transaction
+committed an offset. Until the first commit in a partition, its join offset applies (`group.join_offsets`).
+
+Subtracting the committed offset from the high watermark would overstate it, because transaction
 markers, aborted records and compacted records also use up offsets. Each call of `GroupLags.compute` is one *round* of
 these steps:
 
@@ -89,7 +91,7 @@ class _Counted(NamedTuple):
 
 
 class GroupLag(NamedTuple):
-    """A group's lag on a topic in records, summed over the partitions with a committed offset."""
+    """A group's lag on a topic in records, summed over the partitions with a committed offset or a join offset."""
 
     group: str
     topic: str
@@ -108,6 +110,13 @@ class Lags(NamedTuple):
     left_out: int
     share_losses: Sequence[tuple[str, str, int]] = ()
     """Group, topic and number of the deleted records that share groups have passed in this broker's partitions."""
+    backlogs: Mapping[tuple[str, str], int | None] = {}
+    """By group and topic, the existing offsets before the join offsets, which the group may or may not intend to read."""
+
+    def initial_backlogs(self) -> dict[tuple[str, ...], int]:
+        """Return the backlog of each reported pair of group and topic. Unknown backlogs are omitted."""
+        pairs = ((row.group, row.topic) for row in self.shown)
+        return {pair: backlog for pair in pairs if (backlog := self.backlogs.get(pair, 0)) is not None}
 
     def lost_records(self) -> dict[tuple[str, ...], int]:
         """Return this broker's part of the lost records, by group and topic. Unknown counts are omitted."""
@@ -126,6 +135,7 @@ class GroupLags:
         self._broker = broker
         # The last high watermarks that leaders reported for partitions without a local replica.
         self._remote_ends: dict[_Partition, int] = {}
+        self._log_starts: dict[_Partition, int] = {}
         self._counted: dict[_Position, _Counted] = {}
         self._round = 0
         """The number of the current round. Counts are marked with it, so that the oldest can be repeated first."""
@@ -148,18 +158,41 @@ class GroupLags:
         # Use a thread, because there may be a hundred thousand pairs.
         shown = await asyncio.to_thread(largest, lags, MAX_LAGS)
         share_losses = tuple(passed_by_share_groups(self._broker)[:MAX_LAGS])
-        return Lags(shown, len(lags) - len(shown), share_losses)
+        return Lags(shown, len(lags) - len(shown), share_losses, await self._backlogs())
 
     async def _query_leaders(self) -> None:
-        await self._fetch_remote_ends()
+        await asyncio.gather(self._fetch_remote_ends(), self._fetch_log_starts())
         await self._count()
+
+    async def _fetch_log_starts(self) -> None:
+        partitions: set[_Partition] = set()
+        pacer = Pacer(_ITEMS_PER_STEP)
+        for progress in self._committed():
+            partitions.update((progress.topic, index) for index in progress.offsets)
+            await pacer.advance(len(progress.offsets))
+        self._log_starts = await self._broker.groups.losses.log_starts(partitions)
+
+    async def _backlogs(self) -> dict[tuple[str, str], int | None]:
+        """Return `Lags.backlogs` for the pairs that have join offsets."""
+        backlogs: dict[tuple[str, str], int | None] = {}
+        pacer = Pacer(_ITEMS_PER_STEP)
+        for shard in [slot.machine for slot in self._broker.groups.active_slots()]:
+            for group in shard.join_offsets.group_ids():
+                for (topic, index), offset in shard.current_join_offsets(group).items():
+                    total, log_start = backlogs.get((group, topic), 0), self._log_starts.get((topic, index))
+                    if total is None or log_start is None:
+                        backlogs[group, topic] = None
+                    else:
+                        backlogs[group, topic] = total + max(0, offset - log_start)
+                    await pacer.advance(1)
+        return backlogs
 
     def _committed(self) -> Iterator[Progress]:
         """Yield each group's progress in each of its topics that exists."""
         for slot in self._broker.groups.active_slots():
-            for group in slot.machine.groups_with_offsets():
+            for group in slot.machine.groups_with_positions():
                 group_type = "consumer" if slot.machine.is_consumer_group(group) else "classic"
-                for topic, offsets in slot.machine.committed_offsets(group).items():
+                for topic, offsets in slot.machine.positions(group).items():
                     if self._is_reported(group, topic):
                         yield Progress(group, group_type, topic, offsets, {})
         yield from self._shares.by_topic()
@@ -179,9 +212,11 @@ class GroupLags:
             return
         for index, offset in offsets.items():
             end = self._end(topic, index)
-            is_caught_up = 0 <= end <= offset
+            # Deleted records are lost, and are not part of the lag.
+            start = max(offset, self._log_starts.get((topic, index), 0))
+            is_caught_up = 0 <= end <= start
             if not is_caught_up:
-                yield _Position(topic, view.topic_id, index, max(offset, 0)), end
+                yield _Position(topic, view.topic_id, index, start), end
 
     def _lag(self, topic: str, offsets: Mapping[int, int], completed: Mapping[int, int]) -> int | None:
         """Return a group's lag in a topic, or None if the end of a partition is unknown.
@@ -200,7 +235,7 @@ class GroupLags:
                 records = counted.records + uncounted_offsets
             completed_offsets = completed.get(position.partition)
             if completed_offsets:
-                unfinished_offsets = max(0, end - position.offset - completed_offsets)
+                unfinished_offsets = max(0, end - offsets[position.partition] - completed_offsets)
                 records = min(records, unfinished_offsets)
             lag += records
         return lag

@@ -117,3 +117,12 @@ def failed_in_share_groups(broker: Broker) -> list[ShareFailure]:
             totals[group, topic] = totals.get((group, topic), FailedRecords()).plus(failed)
     rows = [ShareFailure(group, topic, *failed) for (group, topic), failed in totals.items()]
     return sorted(rows, key=lambda row: row.dropped + row.dead_letters, reverse=True)
+
+
+def expired_in_share_groups(broker: Broker) -> dict[tuple[str, ...], int]:
+    """Return the number of records whose locks have expired on this broker, by group and topic."""
+    totals: Counter[tuple[str, ...]] = Counter()
+    for group, by_partition in broker.expired_locks().items():
+        for (topic, _), locks in by_partition.items():
+            totals[group, topic] += locks.records
+    return dict(totals)

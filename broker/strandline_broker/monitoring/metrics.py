@@ -38,6 +38,7 @@ from strandline_broker import limits
 from strandline_broker.api.handlers.produce import invalid_batches
 from strandline_broker.compiled.form import FORM
 from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.monitoring.group_losses import expired_in_share_groups
 from strandline_broker.monitoring.problem_report import count_errors, count_problems
 from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
@@ -420,6 +421,20 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _GAUGE,
         "Cached fetch sessions.",
         lambda broker: len(broker.handlers.sessions),
+    ),
+    _Row(
+        "strandline_group_rebalances",
+        _COUNTER,
+        "Changes of members that rebalance a consumer group: joined, rejoined, left, session_timeout or rebalance_timeout.",
+        lambda broker: broker.groups.activity.rebalances.counts(),
+        ("group", "reason"),
+    ),
+    _Row(
+        "strandline_group_expired_locks",
+        _COUNTER,
+        "Records of a topic that a share group did not acknowledge before their locks expired. Sum it over the brokers.",
+        expired_in_share_groups,
+        ("group", "topic"),
     ),
     _Row(
         "strandline_share_sessions",
@@ -1068,6 +1083,13 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
         _GAUGE,
         "Records of a topic that a consumer group or share group has yet to process, without markers and aborted records.",
         lambda lags: {(row.group, row.topic): row.lag for row in lags.shown},
+        ("group", "topic"),
+    ),
+    _Row(
+        "strandline_group_initial_backlog_records",
+        _GAUGE,
+        "Offsets from before a group got a partition in which it has no commit yet. They are not in its lag.",
+        lambda lags: lags.initial_backlogs(),
         ("group", "topic"),
     ),
     _Row(

@@ -118,7 +118,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
-    from strandline_broker.share.failures import FailedRecords
+    from strandline_broker.share.failures import ExpiredLocks, FailedRecords
     from strandline_broker.share.state import ShareStateStore
     from strandline_broker.tiering.bucket_watch import BucketWatch
     from strandline_broker.tiering.keeper import BucketKeeper
@@ -655,6 +655,10 @@ class Broker:
         """See `BrokerApi.share_failures`."""
         return {} if self.share_delivery is None else self.share_delivery.partitions.failures()
 
+    def expired_locks(self) -> dict[str, dict[tuple[str, int], ExpiredLocks]]:
+        """See `BrokerApi.expired_locks`."""
+        return {} if self.share_delivery is None else self.share_delivery.partitions.expired_locks()
+
     async def _listen(self) -> None:
         self._endpoints = await Endpoints.open(
             self.config,
@@ -704,6 +708,7 @@ class Broker:
         self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
         self.tasks.keep(self.groups.losses.check_continuously)
+        self.tasks.keep(self.groups.activity.watch_continuously)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_stuck_transactions)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
 

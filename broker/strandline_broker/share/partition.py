@@ -372,13 +372,16 @@ class SharePartition:
                     self._end_delivery(entry, kind)
         return must_wait
 
-    def expire_locks(self, now: float) -> None:
-        """Release the records whose locks have expired."""
+    def expire_locks(self, now: float) -> int:
+        """Release the records whose locks have expired, and return their number."""
+        count = 0
         for entry in self._ranges:
             if entry.state is _ACQUIRED and entry.lock_deadline <= now:
-                self._counters.lock_expiries += entry.end - entry.first
+                count += entry.end - entry.first
                 entry.member_id = None
                 self._end_delivery(entry, AcknowledgeType.RELEASE)
+        self._counters.lock_expiries += count
+        return count
 
     def release_member(self, member_id: str) -> int:
         """Release the records of a member whose session has ended, and return their number.

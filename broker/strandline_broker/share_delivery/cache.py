@@ -15,12 +15,12 @@ too. Once a count did not fit, the queries return None for "unknown" instead of 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, note_reached
-from strandline_broker.share.failures import FailedRecords
+from strandline_broker.share.failures import ExpiredLocks, FailedRecords
 from strandline_broker.share.state import SharePartitionKey
 from strandline_broker.share_delivery.leader import SharePartitionLeader, not_acquired
 
@@ -39,6 +39,14 @@ _Key: TypeAlias = "tuple[str, TopicIdPartition]"
 """A group id and a partition."""
 
 
+class _Expiries(NamedTuple):
+    """How many locks of a share partition have expired, and the size and the loop's time of the last expiry."""
+
+    records: int = 0
+    last_records: int = 0
+    last_at: float = 0.0
+
+
 class SharePartitions:
     """The loaded share partitions, by group id, topic id and partition index."""
 
@@ -54,6 +62,8 @@ class SharePartitions:
         self._lost: dict[_Key, int] = {}
         """The numbers of lost records."""
         self._are_lost_counts_complete = True
+        self._expiries: dict[_Key, _Expiries] = {}
+        """Ordered by the last expiry. At the limit, the oldest entry is removed."""
 
     def __len__(self) -> int:
         return len(self._leaders)
@@ -132,6 +142,25 @@ class SharePartitions:
                 losses.setdefault(group_id, {})[partition.topic, partition.index] = count
         return losses if self._are_lost_counts_complete else None
 
+    def count_expired(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets whose locks have expired."""
+        key = _key_of(leader)
+        earlier = self._expiries.pop(key, _Expiries())
+        self._expiries[key] = _Expiries(earlier.records + count, count, self._env.loop.time())
+        if len(self._expiries) > MAX_SHARE_PARTITIONS:
+            del self._expiries[next(iter(self._expiries))]
+
+    def expired_locks(self) -> dict[str, dict[tuple[str, int], ExpiredLocks]]:
+        """Return the expired locks by group, then by topic and partition."""
+        expired: dict[str, dict[tuple[str, int], ExpiredLocks]] = {}
+        for (group_id, name), (records, last_records, last_at) in self._expiries.items():
+            partition = self._replicas.find(*name)
+            if partition is not None:
+                age_ms = round((self._env.loop.time() - last_at) * 1000)
+                locks = ExpiredLocks(records, last_records, age_ms, self._env.lock_duration_ms(group_id))
+                expired.setdefault(group_id, {})[partition.topic, partition.index] = locks
+        return expired
+
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
         self._count_failed(leader, FailedRecords(dropped=count))
@@ -182,7 +211,7 @@ class SharePartitions:
         for (_, name), leader in list(self._leaders.items()):
             if not leader.is_current or self._replicas.find(*name) is not leader.partition:
                 leader.close(None)
-        for counts in (self._failed, self._lost):
+        for counts in (self._failed, self._lost, self._expiries):
             for group_id, name in list(counts):
                 if self._replicas.find(*name) is None:
                     del counts[group_id, name]

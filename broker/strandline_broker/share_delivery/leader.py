@@ -87,6 +87,10 @@ class Owner(Protocol):
     def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that were deleted before a share partition finished them."""
 
+    def count_expired(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets whose locks have expired."""
+        ...
+
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
         ...
@@ -392,7 +396,9 @@ class SharePartitionLeader:
     def _expire_locks(self, deadline: float) -> None:
         assert self._state is not None, "closing cancels the timer"
         self._lock_timer = None
-        self._state.expire_locks(max(self._env.loop.time(), deadline))
+        expired_count = self._state.expire_locks(max(self._env.loop.time(), deadline))
+        if expired_count:
+            self._owner.count_expired(self, expired_count)
         next_deadline = self._state.next_lock_deadline()
         if next_deadline is not None:
             self._expire_locks_by(next_deadline)

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.coordinator.losses import LossReport
+from strandline_broker.group.rebalances import RebalanceHistory
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import Durations, NetMetrics
@@ -82,10 +83,13 @@ def fake_broker(*partitions: Any) -> Any:
         error_counts=dict,
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
         groups=SimpleNamespace(
-            active_slots=list, losses=AsyncMock(report=AsyncMock(return_value=LossReport({}, None)))
+            active_slots=list,
+            losses=AsyncMock(report=AsyncMock(return_value=LossReport({}, None, {}))),
+            activity=SimpleNamespace(rebalances=RebalanceHistory()),
         ),
         share_losses=dict,
         share_failures=dict,
+        expired_locks=dict,
         certificates=SimpleNamespace(expiries_s={}),
         transactions=SimpleNamespace(
             stuck=list,

@@ -16,6 +16,9 @@ from tests.simulation.schedule import Step
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.consumer import migration
+from strandline_broker.group.join_offsets import JoinOffsets
+from strandline_broker.group.progress import PartitionTracker
+from strandline_broker.group.rebalances import RebalanceHistory
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
 
@@ -257,7 +260,14 @@ class Groups(Feature):
     """The members subscribe to all topics that earlier features have drawn."""
 
     # Downgrades and fenced members are counted too, but a few schedules may have none.
-    counts = ("classic commits", "consumer protocol commits", "group upgrades")
+    counts = (
+        "classic commits",
+        "consumer protocol commits",
+        "group upgrades",
+        "join offset writes",
+        "progress readings",
+        "rebalance triggers",
+    )
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -274,18 +284,25 @@ class Groups(Feature):
             draft.add_step(rng, "pause-member", details)
 
     def patches(self) -> list[Patch]:
-        """Count the conversions."""
+        """Count the conversions, and the coordinator's measurements."""
 
-        def counted(name: str) -> Patch:
-            convert = getattr(migration, name)
+        def counted(owner: Any, name: str, label: str) -> Patch:
+            original = getattr(owner, name)
 
             def probe(*arguments: Any, **keywords: Any) -> Any:
-                self.journal.count(f"group {name}s")
-                return convert(*arguments, **keywords)
+                self.journal.count(label)
+                return original(*arguments, **keywords)
 
-            return migration, name, probe
+            return owner, name, probe
 
-        return [counted("upgrade"), counted("downgrade")]
+        return [
+            counted(migration, "upgrade", "group upgrades"),
+            counted(migration, "downgrade", "group downgrades"),
+            counted(JoinOffsets, "write", "join offset writes"),
+            counted(JoinOffsets, "replay", "join offset replays"),
+            counted(PartitionTracker, "add", "progress readings"),
+            counted(RebalanceHistory, "add", "rebalance triggers"),
+        ]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""

@@ -16,7 +16,7 @@ from tests.simulation.frames import ChannelClosed
 
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
-from strandline_cluster.group_config import LOST_KEY
+from strandline_cluster.group_config import JOIN_OFFSET_KEY, LOST_KEY
 
 _ATTEMPTS = 30
 
@@ -101,6 +101,10 @@ class Losses(Feature):
             entries = await self._request()
             count = entries.get(f"{LOST_KEY}.{topic}-{index}", "0")
             if LOST_KEY in entries and count is not None:
+                if f"{JOIN_OFFSET_KEY}.{topic}-{index}" in entries:
+                    self.journal.violation(
+                        "wrong loss count", f"{topic}-{index} has a commit and a join offset"
+                    )
                 return int(count)
             await asyncio.sleep(1)
         return None

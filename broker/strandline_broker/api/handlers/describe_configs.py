@@ -9,6 +9,7 @@ records the share group has dropped since that broker started.
 
 A request that names only the key `strandline.lost`, or only `strandline.share.lost`, returns the records that the groups
 have not processed (`api.group_counts`). Like committed offsets, these need Describe on the group and the topic.
+So does the key `strandline.activity`, which returns the facts that explain a group's lag (`coordinator.activity_report`).
 
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
 
@@ -24,7 +25,9 @@ the delivery limit.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from strandline_broker.api import topics
@@ -42,14 +45,21 @@ from strandline_broker.api.config_entries import (
 )
 from strandline_broker.api.configs import ResourceType, authorize_config, check_broker_name, unsupported
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.group_counts import GroupCounts, consumer_group_counts, share_group_counts
+from strandline_broker.api.group_counts import (
+    GroupCounts,
+    consumer_group_counts,
+    coordinator_activity,
+    share_group_counts,
+)
 from strandline_broker.api.handlers.metadata import is_enabled
+from strandline_broker.coordinator.activity_report import encode_report
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
+from strandline_broker.share.failures import ExpiredLocks
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
 from strandline_cluster.default_replicas import BUILT_IN_FACTOR, default_factor
-from strandline_cluster.group_config import DROPPED_PREFIX, LOST_KEY, SHARE_LOST_KEY
+from strandline_cluster.group_config import ACTIVITY_KEY, DROPPED_PREFIX, LOST_KEY, SHARE_LOST_KEY
 from strandline_cluster.model import ALL_BROKERS
 from strandline_cluster.retention_grace import grace_period_ms
 from strandline_cluster.topic_config import ConfigType
@@ -82,11 +92,15 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     for key in (LOST_KEY, SHARE_LOST_KEY):
         if non_topic_count and all(_requests_only_key(resource, key) for resource in resources.values()):
             return _describe_losses(broker, request, resources.values(), key)
+    describer = _Describer(broker, request)
+    describe: Callable[[Any], dict[str, Any]] = describer.describe
+    if non_topic_count and all(_requests_only_key(resource, ACTIVITY_KEY) for resource in resources.values()):
+        describe = partial(describer.describe_activity, broker.expired_locks())
     return encode_limited_rows(
         request,
         "results",
         resources.values(),
-        describe=_Describer(broker, request).describe,
+        describe=describe,
         error_row=_error_row,
         build_response=lambda rows: {"results": rows},
     )
@@ -199,6 +213,22 @@ class _Describer:
             for (topic, index), count in by_partition.items():
                 if access.may(self._connection, DESCRIBE_TOPIC, topic):
                     entries.append(_count_entry(f"{key}.{topic}-{index}", count))
+        return _result_row(resource, [self._entry_row(entry) for entry in entries])
+
+    def describe_activity(
+        self, locks: Mapping[str, dict[tuple[str, int], ExpiredLocks]], resource: Any
+    ) -> dict[str, Any]:
+        """Return the result for one group, with its activity in the topics that the client may describe."""
+        access, name = self._broker.access, resource.resource_name
+        denial = access.denial(self._connection, DESCRIBE_GROUP, name)
+        if denial is not None:
+            return _error_row(resource, denial)
+        report = replace(coordinator_activity(self._broker, name), locks=locks.get(name, {}))
+        values = encode_report(report, partial(access.may, self._connection, DESCRIBE_TOPIC))
+        entries = (
+            ConfigEntry(key, value, ConfigType.STRING, "", ConfigSource.UNKNOWN, read_only=True, synonyms=())
+            for key, value in values.items()
+        )
         return _result_row(resource, [self._entry_row(entry) for entry in entries])
 
     def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:

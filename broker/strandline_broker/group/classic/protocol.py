@@ -50,6 +50,7 @@ from strandline_broker.group.classic.group import (
     sync_success,
 )
 from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.rebalances import Cause
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.group.requests import (
     UNKNOWN_MEMBER_ID,
@@ -185,6 +186,8 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
         return
     group.update(member, request.protocols, (request.rebalance_timeout_ms, request.session_timeout_ms))
     group.park_join(member, Waiter(ticket, request.api_version), out)
+    if group.state is not GroupState.PREPARING_REBALANCE:
+        out.note_trigger(group.group_id, Cause.REJOINED, member, request.reason)
     rebalance_or_complete(group, reason, out)
 
 
@@ -223,6 +226,7 @@ def _add_member(
     # A new member sends no heartbeats yet, and a lost connection goes unnoticed while its request is parked. This timeout
     # keeps clients that give up and retry from filling the group with abandoned members.
     out.arm(session_key(group, member_id), out.config.new_member_join_timeout_ms)
+    out.note_trigger(group.group_id, Cause.JOINED, member, request.reason)
     reason = quoted(request.reason or "none")
     rebalance_or_complete(group, f"new member {quoted(member_id)}; client reason: {reason}", out)
 
@@ -277,6 +281,7 @@ def rejoin_static(
     else:
         # Either the group is stable and the member's new metadata changes the selected protocol. Or the group is in the
         # sync phase, in which the leader assigns partitions to the old member id, so the new id would get none.
+        out.note_trigger(group.group_id, Cause.REJOINED, member, request.reason)
         prepare_rebalance(group, reason, out)
 
 
@@ -396,6 +401,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
     missing = [member for member in group.members.values() if member.awaiting_join is None]
     for member in missing:
         if member.group_instance_id is None:
+            out.note_trigger(group.group_id, Cause.REBALANCE_TIMEOUT, member)
             remove_member(group, member.member_id, out)
             out.note(
                 f"group {quoted(group.group_id)}: member {quoted(member.member_id)} did not rejoin in time"
@@ -437,6 +443,7 @@ def on_sync_timer(group: ClassicGroup, out: Outbox) -> None:
         return
     missing = sorted(group.pending_sync)
     for member_id in missing:
+        _note_departure(group, member_id, Cause.REBALANCE_TIMEOUT, out)
         remove_member(group, member_id, out)
     prepare_rebalance(group, f"members {quoted_all(missing)} did not sync in time", out)
 
@@ -515,6 +522,7 @@ def _write_assignments(group: ClassicGroup, request: SyncRequest, out: Outbox) -
         if is_still_awaited():
             set_assignments(group, assignments, out)
             group.transition_to(GroupState.STABLE, out.now_ms)
+            out.note_assignment(group.group_id)
 
     def on_failed(error: ErrorCode, out: Outbox) -> None:
         if is_still_awaited():
@@ -576,6 +584,7 @@ def _leave_one(group: ClassicGroup, leaver: LeavingMember, out: Outbox) -> Error
         error = group.validate_member(member_id, leaver.group_instance_id)
         if error is not ErrorCode.NONE:
             return error
+    _note_departure(group, member_id, Cause.LEFT, out, leaver.reason)
     remove_member(group, member_id, out)
     return ErrorCode.NONE
 
@@ -587,6 +596,7 @@ def on_session_timer(group: ClassicGroup, member_id: str, out: Outbox) -> None:
         return
     if member is not None and member.has_satisfied_heartbeat:
         return
+    _note_departure(group, member_id, Cause.SESSION_TIMEOUT, out)
     remove_member(group, member_id, out)
     out.note(f"group {quoted(group.group_id)}: session of member {quoted(member_id)} expired")
     if group.state in (GroupState.STABLE, GroupState.COMPLETING_REBALANCE):
@@ -595,6 +605,14 @@ def on_session_timer(group: ClassicGroup, member_id: str, out: Outbox) -> None:
             rebalance_or_complete(group, f"session of member {quoted(member_id)} expired", out)
     elif group.state is GroupState.PREPARING_REBALANCE and group.has_all_members_joined:
         complete_join(group, out)
+
+
+def _note_departure(
+    group: ClassicGroup, member_id: str, cause: Cause, out: Outbox, client_reason: str | None = None
+) -> None:
+    """Report why a member is about to be removed. A pending member causes no rebalance, and is ignored."""
+    if member_id in group.members:
+        out.note_trigger(group.group_id, cause, group.members[member_id], client_reason)
 
 
 def session_key(group: ClassicGroup, member_id: str) -> TimerKey:

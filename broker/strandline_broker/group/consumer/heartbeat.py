@@ -34,6 +34,7 @@ from strandline_broker.group.modern import target
 from strandline_broker.group.modern.assignors import ASSIGNORS
 from strandline_broker.group.modern.group import JOIN_EPOCH, LEAVE_EPOCH, Part
 from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.rebalances import Cause
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.group.requests import ConsumerHeartbeatRequest, MutableBody, consumer_heartbeat
@@ -265,5 +266,7 @@ def _leave(
         }
         departed = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
         group.write(Part.CURRENT, member_id, departed, out)
+        # The other members notice nothing, but this is also how a static member leaves after `max.poll.interval.ms`.
+        out.note_trigger(group.group_id, Cause.LEFT, group.members[member_id])
         out.cancel((membership.REVOKE, group.group_id, member_id))
     return consumer_heartbeat(member_id, request.member_epoch, 0, None)

@@ -29,6 +29,7 @@ from strandline_broker.group.modern import target
 from strandline_broker.group.modern.assignors import Assignment
 from strandline_broker.group.modern.group import JOIN_EPOCH, Part
 from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.rebalances import Cause
 from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.machine import TimerKey
 
@@ -93,7 +94,8 @@ def on_timer(groups: GroupRegistry, group: ConsumerGroup, key: TimerKey, out: Ou
             return
         if kind == REVOKE and group.current(member_id).state is not MemberState.UNREVOKED_PARTITIONS:
             return  # the member has nothing left to revoke
-        remove_members(groups, group, [member_id], _REMOVAL_REASONS[kind], out)
+        cause = Cause.SESSION_TIMEOUT if kind == SESSION else Cause.REBALANCE_TIMEOUT
+        remove_members(groups, group, [member_id], _REMOVAL_REASONS[kind], out, cause)
 
 
 def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
@@ -116,6 +118,7 @@ def replace_static_member(group: ConsumerGroup, old_id: str, new_id: str, out: O
     assignment = group.targets.get(old_id, {})
     _write_removal(group, old_id, out)
     stop_timers(group, [old_id], out)
+    out.note_trigger(group.group_id, Cause.JOINED, member)
     group.write(Part.MEMBER, new_id, member, out)
     group.write(Part.TARGET, new_id, assignment, out)
     group.write(Part.CURRENT, new_id, current._replace(epoch=JOIN_EPOCH, previous_epoch=JOIN_EPOCH), out)
@@ -130,6 +133,9 @@ def update_member(group: ConsumerGroup, member_id: str, member: Member, out: Out
         out.note(
             f"group {quoted(group.group_id)}: member {quoted(member_id)} joins from {member.client_host}"
         )
+        out.note_trigger(group.group_id, Cause.JOINED, member)
+    elif (member.topic_names, member.pattern) != (previous.topic_names, previous.pattern):
+        out.note_trigger(group.group_id, Cause.REJOINED, member)
 
 
 def reconcile(
@@ -144,6 +150,7 @@ def reconcile(
     changed = current != group.current(member_id)
     if changed:
         group.write(Part.CURRENT, member_id, current, out)
+        out.note_assignment(group.group_id)
     key = REVOKE, group.group_id, member_id
     if current.state is not MemberState.UNREVOKED_PARTITIONS:
         out.cancel(key)
@@ -153,7 +160,12 @@ def reconcile(
 
 
 def remove_members(
-    groups: GroupRegistry, group: ConsumerGroup, member_ids: Collection[str], reason: str, out: Outbox
+    groups: GroupRegistry,
+    group: ConsumerGroup,
+    member_ids: Collection[str],
+    reason: str,
+    out: Outbox,
+    cause: Cause = Cause.LEFT,
 ) -> None:
     """Remove members, and increase the group epoch so that their partitions are assigned to others.
 
@@ -161,6 +173,8 @@ def remove_members(
     completes a log message after the word "because".
     """
     out.note(f"group {quoted(group.group_id)}: removing member {quoted_all(member_ids)}, because {reason}")
+    for member_id in member_ids:
+        out.note_trigger(group.group_id, cause, group.members[member_id])
     if migration.may_downgrade(group, member_ids, out):
         stop_timers(group, list(group.members), out)
         migration.downgrade(groups, group, member_ids, out, rebalance=True)

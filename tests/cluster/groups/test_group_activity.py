@@ -1,0 +1,165 @@
+"""The coordinator counts from a partition's end until the first commit, and reports what explains a group's lag."""
+
+import asyncio
+import struct
+
+import pytest
+from tests.harness.group_requests import ask, committed, coordinator
+from tests.harness.group_shop import INDEXES, with_shop
+from tests.harness.in_process import run
+from tests.harness.replica.transactional import end, write
+from tests.harness.share_queue import queue
+from tests.harness.trio import TOPIC
+
+from strandline_broker.coordinator.activity_report import decode_report
+from strandline_broker.monitoring.group_lag import GroupLags
+from strandline_broker.monitoring.group_losses import expired_in_share_groups
+from strandline_broker.server import registration
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.formats import FORMAT_8
+from strandline_cluster.group_config import ACTIVITY_KEY, COUNTED_FROM_KEY, EMPTY_OFFSETS_KEY
+
+
+@pytest.fixture
+def play(tmp_path):
+    return lambda scenario: run(with_shop(tmp_path, scenario, {"retention.ms": "-1"}))
+
+
+async def metrics(shop):
+    """Return the group's lag and initial backlog, or None if it has no metrics."""
+    lags = await GroupLags(await coordinator(shop.three)).compute()
+    return (lags.shown[0].lag, lags.initial_backlogs()["g", TOPIC]) if lags.shown else None
+
+
+async def activity(client):
+    resource = {"resource_type": 32, "resource_name": "g", "configuration_keys": [ACTIVITY_KEY]}
+    response = await client.ask(ApiKey.DESCRIBE_CONFIGS, 4, {"resources": [resource]})
+    return decode_report({entry.name: entry.value for entry in response.results[0].configs})
+
+
+async def join_and_append(shop):
+    await shop.join()
+    await asyncio.sleep(0.2)
+    await shop.append(lambda partition: write(partition, [b"x"] * 10))
+
+
+async def join_classic(client):
+    name = struct.pack(">hih", 0, 1, len(TOPIC)) + TOPIC.encode()
+    body = {"group_id": "g", "member_id": "", "session_timeout": 6000, "rebalance_timeout": 6000}
+    body |= {"protocol_type": "consumer", "protocols": [{"name": "range", "metadata": name + bytes(4)}]}
+    joined = await ask(client, ApiKey.JOIN_GROUP, body, 3)
+    member = {"group_id": "g", "member_id": joined.member_id, "generation_id": joined.generation_id}
+    assignments = [{"member_id": joined.member_id, "assignment": name + struct.pack(">4i", 2, 1, 99, -1)}]
+    await ask(client, ApiKey.SYNC_GROUP, {**member, "assignments": assignments}, 2)
+
+
+def test_lag_counts_from_the_first_assignment_until_the_first_commit(play):
+    async def scenario(shop):
+        await join_and_append(shop)
+        assert await metrics(shop) == (30, 150)
+        await shop.leave()
+        await shop.restart()
+        await join_and_append(shop)
+        assert await metrics(shop) == (60, 150)
+        assert await committed(await shop.connect()) == {}
+        await shop.commit(5)
+        assert await metrics(shop) == (195, 0)
+
+    play(scenario)
+
+
+def test_a_classic_group_counts_only_its_assigned_partitions_and_reports_an_expired_session(play):
+    async def scenario(shop):
+        client = await shop.connect()
+        await join_classic(client)
+        await asyncio.sleep(7)
+        assert await metrics(shop) == (0, 50)
+        assert [trigger.cause for trigger in (await activity(client)).triggers] == [
+            "joined",
+            "session_timeout",
+        ]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("has_skipped", "lost"), [(True, 5), (False, 0)])
+def test_a_first_commit_loses_only_what_the_consumer_skipped(play, has_skipped, lost):
+    async def scenario(shop):
+        await join_and_append(shop)
+        await shop.delete(55)
+        assert await metrics(shop) == (15, 0)
+        report = await (await coordinator(shop.three)).groups.losses.report()
+        assert set(report.lost["g"].values()) == {None}, "the group may store its offsets elsewhere"
+        if has_skipped:
+            await shop.fetch_deleted(50)
+        await shop.commit(60)
+        assert await shop.lost() == lost
+
+    play(scenario)
+
+
+def test_a_deleted_group_starts_again_at_the_end(play):
+    async def scenario(shop):
+        await join_and_append(shop)
+        await shop.leave()
+        await ask(await shop.connect(), ApiKey.DELETE_GROUPS, {"groups_names": ["g"]})
+        await shop.restart()
+        assert await metrics(shop) is None
+        await join_and_append(shop)
+        assert await metrics(shop) == (30, 180)
+
+    play(scenario)
+
+
+def test_no_join_offset_is_stored_before_format_9(play, monkeypatch):
+    monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_8)
+
+    async def scenario(shop):
+        await join_and_append(shop)
+        assert await metrics(shop) == (30, 150)
+        await shop.restart()
+        await asyncio.sleep(6)
+        assert await metrics(shop) == (0, 180)
+
+    play(scenario)
+
+
+def test_records_wait_but_a_trailing_marker_does_not(play):
+    async def waiting_s(shop):
+        await shop.member.beat(await shop.connect())
+        await asyncio.sleep(16)
+        report = await activity(await shop.connect())
+        return {report.partitions[TOPIC, index].waiting_ms // 1000 for index in INDEXES}
+
+    async def scenario(shop):
+        await shop.append(lambda partition: write(partition, [b"last"], (1, 0, 0)))
+        await shop.append(lambda partition: end(partition, 1, 0, commit=True))
+        await shop.join()
+        await shop.commit(51)
+        assert await waiting_s(shop) == {0}
+        await shop.append(lambda partition: write(partition, [b"next"]))
+        assert await waiting_s(shop) <= {10, 15}
+        assert [await shop.lost(key) for key in (COUNTED_FROM_KEY, EMPTY_OFFSETS_KEY)] == [51, 1]
+        await shop.leave()
+        counts = (await coordinator(shop.three)).groups.activity.rebalances.counts()
+        assert counts == {("g", "joined"): 1, ("g", "left"): 1}
+
+    play(scenario)
+
+
+def test_expired_locks_are_reported_for_their_group(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as jobs:
+            await jobs.produce(5)
+            worker = await jobs.worker()
+            await worker.fetch(max_wait=1000)
+            await asyncio.sleep(32)
+            assert (await activity(worker.client)).locks[TOPIC, 0] == (
+                5,
+                5,
+                pytest.approx(2000, abs=600),
+                30_000,
+            )
+            assert expired_in_share_groups(jobs.broker) == {("g", TOPIC): 5}
+
+    run(scenario())
