@@ -143,7 +143,7 @@ def test_the_live_tail_shows_committed_records_and_the_partitions_show_an_open_t
     producer.abort_transaction(60)
 
 
-def test_the_stuck_member_of_a_group_is_found(console: Page, cluster: DevCluster) -> None:
+def test_the_member_with_the_largest_lag_comes_first(console: Page, cluster: DevCluster) -> None:
     settings = {
         "bootstrap.servers": cluster.bootstrap,
         "group.id": "billing",
@@ -163,10 +163,7 @@ def test_the_stuck_member_of_a_group_is_found(console: Page, cluster: DevCluster
         expect(rows(console, "Groups").filter(has_text="billing")).to_contain_text("Stableclassicorders2143")
         console.get_by_role("link", name="billing").click()
         expect(rows(console, "Members").first).to_contain_text(re.compile("^stuck.*143$"))
-        console.clock.set_system_time(datetime.now(BROWSER_ZONE) + timedelta(seconds=20))
-        expect(console.get_by_text(f"stuck has not committed in orders-{partition}")).to_be_visible()
-        expect(rows(console, "Members").filter(has_text="stalled")).to_have_count(1)
-        console.get_by_role("link", name="See the next record").click()
+        console.get_by_role("link", name="Next record").click()
         expect(keys(console).first).to_have_text(f"order-{57 * 3 + partition}")
     finally:
         for member in members:

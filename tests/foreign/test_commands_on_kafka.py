@@ -72,6 +72,7 @@ def test_consumer_groups_are_created_described_reset_and_deleted(run):
     assert run("consume orders --group billing -n 1") == "2\n"
     assert ["billing", "empty", "1", "orders"] in [row[:4] for row in cells(run("groups"))]
     assert run("groups describe billing -o json")["partitions"][0]["committed"] == 2
+    assert "does not report the activity" in run("groups describe billing -o json")["diagnosis"]["unknown"][0]
     assert ["billing", "empty", "0", "1"] in cells(run("describe orders"))
     assert "there is no group biling" in run("groups describe biling", status=1)
     run("groups delete billing --topic orders")
@@ -85,6 +86,7 @@ def test_share_groups_are_created_described_reset_and_deleted(run, server):
     with holding_first_record(server, "workers", "jobs", 3):
         assert ["workers", "stable", "1", "jobs", "share"] in cells(run("groups"))
         assert ["jobs", "0", "1", "4", "1", "1"] in cells(run("groups describe workers"))
+        assert "the cause of the lag is unknown" in run("groups describe workers")
         assert ["workers", "stable", "1", "1", "share"] in cells(run("describe jobs"))
         assert "has 1 member" in run("groups reset workers --to beginning", status=1)
     assert ["jobs", "0", "1", "0"] in cells(run("groups reset workers --to beginning"))

@@ -18,11 +18,15 @@ from typing import Any
 import click
 
 from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.diagnosis import Diagnosis, diagnose, name_partitions
 from strandline_cli.client.admin.groups import SHARE, Group, Member, PartitionLag
 from strandline_cli.client.positions import Partition
 from strandline_cli.commands.lag_table import print_recovery, print_with_losses
 from strandline_cli.output import plural, print_table, printable
+from strandline_cli.text import note
 from strandline_cluster.group_config import DEAD_LETTER_TOPIC
+
+_MAX_UNKNOWN_REASONS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +42,7 @@ class GroupDescription:
     """
     config: Mapping[str, str] | None
     """The configs that the group sets, or None if they cannot be read."""
+    diagnosis: Diagnosis
 
     @property
     def is_share(self) -> bool:
@@ -61,14 +66,15 @@ def read_description(cluster: AllGroups, group: Group, config: Mapping[str, str]
     if group.type == SHARE:
         keys = [(progress.topic, progress.partition) for progress in partitions]
         dropped_records = cluster.dropped_records(group, keys)
-    return GroupDescription(group, partitions, dropped_records, config)
+    diagnosis = diagnose(group, partitions, cluster.activity(group, partitions))
+    return GroupDescription(group, partitions, dropped_records, config, diagnosis)
 
 
 # -- text --------------------------------------------------------------------------------------------------------------
 
 
 def print_description(description: GroupDescription) -> None:
-    """Print a headline, the tables of the group's type, and the group's configs."""
+    """Print a headline, the tables of the group's type, why the group is behind, and its configs."""
     group = description.group
     noun = "share group" if description.is_share else "group"
     click.echo(f"{noun} {printable(group.name)}: {group.state}, {plural(len(group.members), 'member')}")
@@ -77,8 +83,21 @@ def print_description(description: GroupDescription) -> None:
         _print_share_members(description.sorted_members)
     else:
         _print_consumer_partitions(group.name, description.partitions)
+    _print_diagnosis(description)
     for key, value in (description.config or {}).items():
         click.echo(printable(f"{key}={value}"))
+
+
+def _print_diagnosis(description: GroupDescription) -> None:
+    diagnosis = description.diagnosis
+    for finding in diagnosis.findings:
+        title = finding.kind.name.lower().replace("_", " ")
+        click.echo(printable(f"{title}: {finding.message}"))
+        click.echo(f"  {finding.advice}")
+    # For a group without members, the headline already explains the lag.
+    if diagnosis.unknown and description.group.members:
+        subject = "other causes of lag are" if diagnosis.findings else "the cause of the lag is"
+        note(f"{subject} unknown: {'; '.join(diagnosis.unknown[:_MAX_UNKNOWN_REASONS])}")
 
 
 def _print_consumer_partitions(group_name: str, partitions: list[PartitionLag]) -> None:
@@ -91,6 +110,9 @@ def _print_consumer_partitions(group_name: str, partitions: list[PartitionLag]) 
         losses=[progress.lost for progress in partitions],
         skipped=[progress.skipped for progress in partitions],
     )
+    uncommitted = [row.key for row in partitions if row.counts_from_first_record]
+    if uncommitted:
+        note(f"no commit yet in {name_partitions(uncommitted)}, so LAG counts from the first record")
     recovery_offsets = {
         (progress.topic, progress.partition): progress.recover_from
         for progress in partitions
@@ -158,6 +180,7 @@ def description_json(description: GroupDescription) -> dict[str, Any]:
     }
     if description.is_share:
         document["consumers"] = [_member_json(member) for member in description.sorted_members]
+    document["diagnosis"] = description.diagnosis.to_json()
     document["config"] = description.config
     return document
 

@@ -20,6 +20,7 @@ from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, no_gr
 from strandline_cli.client.admin.losses import total_lost
 from strandline_cli.commands.lag_table import print_with_losses
 from strandline_cli.output import plural, warn
+from strandline_cli.text import note
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +115,11 @@ def print_summaries(groups: Sequence[GroupSummary], *, wide: bool) -> None:
         rows = [_basic_cells(group) for group in groups]
     print_with_losses(columns, rows, [group.lost for group in groups], [group.skipped for group in groups])
     _warn_about_unknown_lag(groups)
+    for group in groups:
+        if any(topic.has_uncommitted for topic in (group.progress_by_topic or {}).values()):
+            note(
+                f"{group.name} has no commit yet in some partitions, so their lag counts from the first record"
+            )
 
 
 def _basic_cells(group: GroupSummary) -> list[object]:

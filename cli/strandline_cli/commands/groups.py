@@ -25,7 +25,7 @@ from strandline_cli.client.completion import names_of
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
-from strandline_cli.client.lookups import is_permitted_on_cluster
+from strandline_cli.client.lookups import describe_with_permissions, is_permitted_on_cluster
 from strandline_cli.client.name_arguments import check_name, names_argument
 from strandline_cli.client.options import cluster_options
 from strandline_cli.client.results import result_of
@@ -41,6 +41,8 @@ from strandline_cli.commands.group_reset import reset
 from strandline_cli.commands.words import Commands
 from strandline_cli.kafka.settings import user_of
 from strandline_cli.output import NAME, WIDE, output_option, plural, print_object, printable, warn
+from strandline_cli.text import format_table
+from strandline_cluster.group_config import DEAD_LETTER_TOPIC
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -92,6 +94,9 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 def describe(names: Sequence[str], output: str, target: Target) -> None:
     """Show the offset, lag and consumers of each partition, for all groups or the named groups.
 
+    If a group is behind, the output names the cause: a stuck partition, an open transaction, a slow member, repeated
+    rebalances or expired locks.
+
     The configs that a group sets come last. If a named group does not exist, the error lists its configs.
     """
     admin, cluster = connect(target)
@@ -108,6 +113,8 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
         # Many groups usually share one reason, such as a missing permission, so each reason gets a single warning.
         for reason, count in Counter(omission_reasons.values()).items():
             warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
+        for topic in sorted({config.get(DEAD_LETTER_TOPIC, "") for config in configs.values()}):
+            _warn_about_missing_letter_topic(admin, topic)
     items = [description_json(description) for description in descriptions]
     document = items[0] if len(names) == 1 else {"items": items}
     if print_object(output, document, (f"group/{name}" for name in selected_names)):
@@ -158,6 +165,23 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
         if name not in failures:
             click.echo(f"group/{printable(name)} configured")
     _raise_failures(failures)
+    _warn_about_missing_letter_topic(admin, changes.get(DEAD_LETTER_TOPIC))
+
+
+def _warn_about_missing_letter_topic(admin: AdminClient, topic: str | None) -> None:
+    """Warn if a group's dead-letter topic is set but does not exist. Brokers accept that, and never create the topic."""
+    if not topic:
+        return
+    try:
+        exists = describe_with_permissions(admin, topic) is not None
+    except click.ClickException as error:
+        warn(f"cannot check that the dead-letter topic exists: {error.message}")
+        return
+    if not exists:
+        warn(
+            f"the dead-letter topic {topic} does not exist, so the first failed record stops the queue; create it: "
+            f"strandline topics create {topic} --config errors.deadletterqueue.group.enable=true"
+        )
 
 
 def _raise_failures(failures: Mapping[str, object]) -> None:
@@ -193,12 +217,16 @@ def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed
 @cluster_options
 @needs(group="Delete", topic="Read")
 def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
-    """Delete groups and their offsets. Their consumers must be stopped."""
+    """Delete groups and their offsets. Their consumers must be stopped.
+
+    The offsets are first printed on standard error, so that `groups reset` can set them again.
+    """
     check_name("topic", topic)
     _, cluster = connect(target)
     selected_groups = [cluster.find(name) for name in names]
     _check_deletable(cluster, selected_groups, topic)
     _warn_about_deletion(selected_groups)
+    _print_offsets(cluster, selected_groups, topic)
     if topic is None:
         _delete_groups(cluster.admin, names)
         return
@@ -236,6 +264,22 @@ def _warn_about_deletion(selected_groups: Sequence[Group]) -> None:
             "start offsets and delivery counts are deleted permanently; share consumers then start according to the "
             "group's share.auto.offset.reset"
         )
+
+
+def _print_offsets(cluster: AllGroups, selected_groups: Sequence[Group], only_topic: str | None) -> None:
+    """Print the offsets that are about to be deleted. A group whose offsets cannot be read can still be deleted."""
+    rows = []
+    for group in selected_groups:
+        try:
+            offsets = cluster.offsets(group)
+        except click.ClickException as error:
+            warn(f"cannot read the offsets of group {group.name}: {error.message}")
+            continue
+        for (topic, number), offset in sorted(offsets.items()):
+            if only_topic in (None, topic):
+                rows.append((group.name, topic, str(number), "-" if offset is None else str(offset)))
+    if rows:
+        click.echo(format_table(("GROUP", "TOPIC", "PARTITION", "OFFSET"), rows), err=True)
 
 
 def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:

@@ -11,6 +11,7 @@ estimate.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections import Counter, deque
@@ -21,13 +22,16 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from strandline_cli.client.admin import acls, group_configs, topics
+from strandline_cli.client.admin.activity import require_coordinator
 from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.diagnosis import diagnose
 from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.lookups import is_permitted_on_cluster
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import NoResponseError, explain, failed
+from strandline_cli.console.observed_progress import ObservedProgress
 from strandline_cli.console.results import (
     AclList,
     ClusterSummary,
@@ -51,6 +55,8 @@ MAX_GROUPS: Final = 1_000
 MAX_COUNTED_TOPICS: Final = 100
 """The most topics that one call of `record_counts` or `topic_policies` handles. Further names are ignored."""
 _METADATA_TIMEOUT_S: Final = 5.0
+_COORDINATOR_TIMEOUT_S: Final = 8.0
+"""Short, because the page polls again, and another broker soon replaces a coordinator that does not respond."""
 _MAX_CACHED_COUNTS: Final = 20_000
 _COUNT_CACHE_S: Final = 300.0
 """Compaction changes a count without changing the offsets, so counts expire."""
@@ -71,6 +77,9 @@ class Queries:
         self._counts_expire_at = 0.0
         self._latest_topics: Mapping[str, TopicMetadata] = {}
         """The topics as of the last overview."""
+        self._progress = ObservedProgress()
+        self._broker_ids: set[int] = set()
+        """The running brokers as of the last request about groups."""
 
     @property
     def username(self) -> str | None:
@@ -93,7 +102,7 @@ class Queries:
                 attempt = self._copy_target()
                 self._admin = attempt.admin()
                 self._target = replace(attempt, server=attempt.addresses)
-                self._protocol = ProtocolAdmin(self._target)
+                self._protocol = ProtocolAdmin(self._target, _COORDINATOR_TIMEOUT_S)
             # Polling refreshes OAuth tokens and drains the queue of connection errors.
             self._admin.poll(0)
             return self._copy_target(), self._admin
@@ -106,6 +115,14 @@ class Queries:
         """Return the cluster's groups, for the use of one request."""
         target, admin = self.connect()
         assert self._protocol is not None, "connected"
+        with contextlib.suppress(
+            click.ClickException
+        ):  # The old client may still work, and reports the failure otherwise.
+            broker_ids = set(self._protocol.broker_ids())
+            # librdkafka keeps waiting for a frozen coordinator, even after the cluster has removed that broker.
+            if self._broker_ids - broker_ids:
+                admin = self._replace_admin(admin)
+            self._broker_ids = broker_ids
         return AllGroups(target, admin, self._protocol, self._replace_admin)
 
     def _replace_admin(self, outdated: AdminClient) -> AdminClient:
@@ -224,11 +241,19 @@ class Queries:
         return GroupList(listings, described, groups.topic_progress(described), errors)
 
     def group(self, name: str) -> GroupDetails:
-        """Return a group's members and its progress in each partition."""
+        """Return a group's members, its progress in each partition, and why it is behind."""
+        self.connect()
+        assert self._protocol is not None, "connected"
+        require_coordinator(self._protocol, name)
         groups = self.group_reader()
         group = groups.find(name)
         settings = self._share_settings(name) if group.type == SHARE else None
-        return GroupDetails(group, groups.partition_lags(group), settings)
+        rows = groups.partition_lags(group)
+        activity = groups.activity(group, rows)
+        if group.type != SHARE and activity.partitions is None:
+            now_ms = time.monotonic_ns() // 1_000_000
+            activity = replace(activity, partitions=self._progress.observe(name, rows, now_ms))
+        return GroupDetails(group, rows, settings, diagnose(group, rows, activity))
 
     def _share_settings(self, name: str) -> Settings | Unavailable:
         _, admin = self.connect()

@@ -139,6 +139,7 @@ def group_json(details: GroupDetails) -> Json:
         "state": group.state,
         "coordinator": group.coordinator,
         "assignor": group.assignor,
+        "diagnosis": details.diagnosis.to_json(),
         "settings": None if details.share_settings is None else _settings_json(details.share_settings),
         "members": [_member_json(member) for member in group.members],
         "partitions": [

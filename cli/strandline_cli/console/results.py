@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from strandline_cli.client.admin.acls import Acl
     from strandline_cli.client.admin.all_groups import TopicProgress
+    from strandline_cli.client.admin.diagnosis import Diagnosis
     from strandline_cli.client.admin.group_configs import Entry
     from strandline_cli.client.admin.groups import Group, GroupListing, PartitionLag
     from strandline_cli.client.admin.topics import PartitionInfo, Setting
@@ -130,6 +131,7 @@ class GroupDetails:
     group: Group
     partitions: list[PartitionLag]
     share_settings: Settings | Unavailable | None
+    diagnosis: Diagnosis
 
 
 @dataclass(frozen=True, slots=True)

@@ -251,8 +251,17 @@ def test_lost_records_need_only_describe_on_the_group_and_the_topic(setup: Setup
 
     assert describe_as("auditor") == [(50, 48)]
     assert describe_as("neighbour") == []
-    setup.run("groups delete late")
+    assert setup.run("groups delete late").stderr.split()[-4:] == ["late", "expired", "0", "50"]
     setup.run("topics delete expired")
+
+
+def test_a_missing_dead_letter_topic_gets_a_warning(setup: Setup) -> None:
+    alter = "groups alter careless --config errors.deadletterqueue.topic.name=dlq.careless"
+    warning, _, command = setup.run(alter).stderr.partition("; create it: strandline ")
+    assert "dlq.careless does not exist" in warning
+    setup.run(command)
+    assert setup.run(alter).stderr == ""
+    setup.run("topics delete dlq.careless")
 
 
 def test_the_printed_reset_recovers_what_a_consumer_has_jumped_over(setup: Setup) -> None:

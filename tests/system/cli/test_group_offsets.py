@@ -1,13 +1,16 @@
 """The console and the commands read a group's offsets from real brokers, also after a failover."""
 
 import contextlib
+import signal
 import socket
 
 import click
 import pytest
 from benchmarks.cluster_view import await_full
 from benchmarks.clusters import StrandlineCluster
+from confluent_kafka import Consumer, Producer
 from tests.harness.commands import strandline
+from tests.harness.waiting import wait_for
 
 from strandline_cli.client.admin.committed import committed_offsets
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
@@ -48,6 +51,37 @@ def test_the_offsets_of_more_groups_than_fit_in_one_request(cluster, tmp_path):
         assert committed_offsets(None, protocol, [*unused, "billing"]) == unused | COMMITTED
 
 
+def test_the_lag_is_the_brokers_count_also_beyond_what_the_client_reads_and_without_a_commit(
+    cluster, tmp_path
+):
+    def lags(group):
+        return [(row.committed, row.lag) for row in console.group(group).partitions]
+
+    console, server = Queries(Target(cluster.bootstrap, tmp_path, {})), ("--server", cluster.bootstrap)
+    settings = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
+    strandline("topics", "create", "payments", "--partitions", "1", *server)
+    producer = Producer({**settings, "transactional.id": "payer"})
+    producer.init_transactions(60)
+    for end in (producer.commit_transaction, producer.abort_transaction):
+        producer.begin_transaction()
+        for _ in range(2500):
+            producer.produce("payments", b"x")
+        producer.flush(60)
+        end(60)
+    strandline("groups", "reset", "ledger", "--topic", "payments", "--to", "0", *server)
+    wait_for(lambda: lags("ledger") == [(0, 2500)])
+
+    with contextlib.closing(
+        Consumer({**settings, "group.id": "late", "group.protocol": "consumer"})
+    ) as consumer:
+        consumer.subscribe(["payments"])
+        wait_for(lambda: consumer.poll(0.1) or consumer.assignment())
+    wait_for(lambda: lags("late") == [])
+    strandline("produce", "payments", *server, stdin="a\nb\n")
+    assert lags("late") == [(None, 2)]
+    strandline("groups", "delete", "ledger", "late", *server)
+
+
 def test_open_consoles_follow_a_group_to_its_new_coordinator(cluster, tmp_path):
     consoles = [Queries(Target(cluster.bootstrap, tmp_path, {})) for _ in range(3)]
     groups = [console.group("billing").group for console in consoles]
@@ -85,3 +119,20 @@ def test_offsets_are_read_although_the_first_bootstrap_address_is_stalled(cluste
         addresses = f"127.0.0.1:{stalled.getsockname()[1]},{cluster.bootstrap}"
         with contextlib.closing(ProtocolAdmin(Target(addresses, tmp_path, {}, clients=[None]))) as protocol:
             assert committed_offsets(None, protocol, ["billing"]) == COMMITTED
+
+
+def test_a_console_does_not_wait_for_a_frozen_coordinator(cluster, tmp_path):
+    def read_group():
+        try:
+            return console.group("billing")
+        except click.ClickException as error:
+            messages.add(error.message.partition(":")[0])
+
+    console, messages = Queries(Target(cluster.bootstrap, tmp_path, {})), set()
+    frozen = console.group("billing").group.coordinator
+    cluster.signal(frozen, signal.SIGSTOP)
+    try:
+        assert wait_for(read_group).group.coordinator != frozen
+    finally:
+        cluster.signal(frozen, signal.SIGCONT)
+    assert messages <= {"the group's coordinator is unavailable"}, "librdkafka has waited for its own timeout"

@@ -12,16 +12,24 @@ an instance from `connect`.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from strandline_broker.share.failures import FailedRecords
 from strandline_cli.client.admin import groups, share_groups
+from strandline_cli.client.admin.activity import read_activity
 from strandline_cli.client.admin.committed import Offsets, committed_offsets
+from strandline_cli.client.admin.diagnosis import Activity
 from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, PartitionLag
-from strandline_cli.client.admin.losses import total_failed, total_lost, with_losses
+from strandline_cli.client.admin.losses import (
+    coordinator_counts,
+    join_offsets,
+    total_failed,
+    total_lost,
+    with_losses,
+)
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
@@ -39,6 +47,8 @@ class TopicProgress(NamedTuple):
     lost: int | None
     skipped: int | None
     failed: FailedRecords | None
+    has_uncommitted: bool = False
+    """Whether the lag includes an assigned partition without a commit, which counts from its first record."""
 
 
 class AllGroups:
@@ -175,23 +185,32 @@ class AllGroups:
 
         A lag is None if that of any partition is unknown. A group is omitted if its offsets cannot be read.
         """
-        by_group = with_losses(self._admin, self._protocol, described, self._group_lags(described, topics))
+        counts = coordinator_counts(self._protocol, described.values())
+        lags_by_group = self._group_lags(described, topics, join_offsets(counts))
+        by_group = with_losses(self._admin, self._protocol, described, lags_by_group, counts)
         return {name: _progress_by_topic(rows) for name, rows in by_group.items()}
 
     def partition_lags(self, group: Group) -> list[PartitionLag]:
         """Return a group's lag and lost records in each partition that has an offset or is assigned to a member."""
+        counts = coordinator_counts(self._protocol, [group])
         if group.type == SHARE:
             by_group = self._share_lags([group], None, skip_failed=False)
         else:
-            by_group = {group.name: groups.partition_lags(self._target, self._admin, self._protocol, group)}
-        return with_losses(self._admin, self._protocol, {group.name: group}, by_group)[group.name]
+            joined_at = join_offsets(counts).get(group.name)
+            rows = groups.partition_lags(self._target, self._admin, self._protocol, group, joined_at)
+            by_group = {group.name: rows}
+        return with_losses(self._admin, self._protocol, {group.name: group}, by_group, counts)[group.name]
+
+    def activity(self, group: Group, rows: Sequence[PartitionLag]) -> Activity:
+        """Return the facts that explain the lag in `rows`."""
+        return read_activity(self._admin, self._protocol, group, rows)
 
     def _group_lags(
-        self, described: Mapping[str, Group], topics: Collection[str] | None
+        self, described: Mapping[str, Group], topics: Collection[str] | None, joined_at: Mapping[str, Offsets]
     ) -> dict[str, list[PartitionLag]]:
         consumers = {name: group for name, group in described.items() if group.type != SHARE}
         shared = [group for group in described.values() if group.type == SHARE]
-        by_group = groups.group_lags(self._target, self._admin, self._protocol, consumers, topics)
+        by_group = groups.group_lags(self._target, self._admin, self._protocol, consumers, topics, joined_at)
         return by_group | self._share_lags(shared, topics, skip_failed=True)
 
     def _share_lags(
@@ -269,6 +288,7 @@ def _progress_by_topic(rows: Iterable[PartitionLag]) -> dict[str, TopicProgress]
             lost=total_lost(row.lost for row in parts),
             skipped=total_lost(row.skipped for row in parts),
             failed=total_failed(row.failed for row in parts),
+            has_uncommitted=any(row.counts_from_first_record for row in parts),
         )
         for topic, parts in by_topic.items()
     }

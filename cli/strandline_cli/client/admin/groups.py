@@ -129,6 +129,16 @@ class PartitionLag:
     failed: FailedRecords | None = None
     """A share group's dropped records and dead letters since the brokers started, or None if they are unknown."""
 
+    @property
+    def key(self) -> Partition:
+        """The topic and the partition."""
+        return self.topic, self.partition
+
+    @property
+    def counts_from_first_record(self) -> bool:
+        """Whether the partition has lag and a member, but no commit yet."""
+        return bool(self.committed is None and self.members and self.lag)
+
 
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
     """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
@@ -228,7 +238,8 @@ def group_lags(
     admin: AdminClient,
     protocol: ProtocolAdmin,
     groups: Mapping[str, Group],
-    topics: Collection[str] | None = None,
+    topics: Collection[str] | None,
+    join_offsets: Mapping[str, Offsets],
 ) -> dict[str, list[PartitionLag]]:
     """Return the progress of many groups, by group name. If `topics` is given, other topics are ignored.
 
@@ -241,7 +252,7 @@ def group_lags(
     for name, offsets in committed.items():
         positions_by_group[name] = {
             partition: offset
-            for partition, offset in _lag_positions(groups[name], offsets).items()
+            for partition, offset in _lag_positions(groups[name], offsets, join_offsets.get(name, {})).items()
             if topics is None or partition[0] in topics
         }
     positions_by_group = _without_copier_offsets(admin, groups, positions_by_group)
@@ -260,11 +271,15 @@ def total_lag(parts: Collection[int | None]) -> int | None:
 
 
 def partition_lags(
-    target: Target, admin: AdminClient, protocol: ProtocolAdmin, group: Group
+    target: Target,
+    admin: AdminClient,
+    protocol: ProtocolAdmin,
+    group: Group,
+    join_offsets: Offsets | None = None,
 ) -> list[PartitionLag]:
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
     committed = committed_offsets(admin, protocol, [group.name])[group.name]
-    positions = _lag_positions(group, committed)
+    positions = _lag_positions(group, committed, join_offsets or {})
     ends = end_offsets(admin, positions)
     consumed = _without_copier_offsets(admin, {group.name: group}, {group.name: positions})[group.name]
     # The offsets of a mirror's copier keep their rows, but no lag is computed for them.
@@ -293,13 +308,15 @@ def _build_lag_rows(
     ]
 
 
-def _lag_positions(group: Group, committed: Offsets) -> Offsets:
+def _lag_positions(group: Group, committed: Offsets, join_offsets: Offsets) -> Offsets:
     """Return the offsets that lag is measured from.
 
     An assigned partition without a committed offset counts from its beginning. Otherwise a consumer that is stuck on its
-    first record would have no lag.
+    first record would have no lag. Once its member is gone, such a partition counts from its *join offset*, the end that it
+    had when it was first assigned, as in the brokers' metrics.
     """
-    return {partition: 0 for member in group.members for partition in member.partitions} | committed
+    assigned = {partition: 0 for member in group.members for partition in member.partitions}
+    return join_offsets | assigned | committed
 
 
 def _without_copier_offsets(

@@ -32,6 +32,9 @@ from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.kafka.requests.configs import Resource
 from strandline_cluster.group_config import (
+    COUNTED_FROM_KEY,
+    EMPTY_OFFSETS_KEY,
+    JOIN_OFFSET_KEY,
     LOST_KEY,
     SHARE_DEAD_LETTERS_KEY,
     SHARE_DROPPED_KEY,
@@ -48,6 +51,8 @@ _GROUPS_PER_REQUEST: Final = 500
 _TIMEOUT_S: Final = 8.0
 _COORDINATOR_KEYS: Final = (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY, SKIPPED_END_KEY)
 """The counts of a consumer group. A request for the first key returns all of them."""
+_LAG_KEYS: Final = (JOIN_OFFSET_KEY, COUNTED_FROM_KEY, EMPTY_OFFSETS_KEY)
+"""What the coordinator knows about the lag. The same response has these keys, if they have entries."""
 _SHARE_KEYS: Final = (SHARE_LOST_KEY, SHARE_DROPPED_KEY, SHARE_DEAD_LETTERS_KEY)
 """The counts of a share group. A request for the first key returns all of them."""
 _Counts = dict[str, dict[Partition, int | None]]
@@ -65,12 +70,13 @@ def with_losses(
     protocol: ProtocolAdmin,
     groups: Mapping[str, Group],
     progress: Mapping[str, list[PartitionLag]],
+    consumer_counts: Mapping[str, _Counts],
 ) -> dict[str, list[PartitionLag]]:
-    """Return each group's progress with `lost`, `skipped`, `recover_from` and `failed` filled in."""
+    """Return each group's progress with `lost`, `skipped`, `recover_from` and `failed` filled in.
+
+    `consumer_counts` is the result of `coordinator_counts`.
+    """
     groups_with_rows = [groups[name] for name, rows in progress.items() if rows]
-    consumer_counts = _coordinator_counts(
-        protocol, [group for group in groups_with_rows if group.type != SHARE]
-    )
     share_counts = _share_counts(protocol, [group.name for group in groups_with_rows if group.type == SHARE])
     needs_log_start: set[Partition] = set()
     for name, rows in progress.items():
@@ -90,7 +96,24 @@ def with_losses(
         # Without the brokers' counts, an earlier loss cannot be ruled out, so 0 becomes unknown.
         return replace(row, lost=_offsets_below_log_start(row, log_start) or None)
 
-    return {name: [fill(name, row) for row in rows] for name, rows in progress.items()}
+    filled = {name: [fill(name, row) for row in rows] for name, rows in progress.items()}
+    for name in filled.keys() & consumer_counts.keys():
+        filled[name] = [row for row in filled[name] if not _is_unused(row)]
+    return filled
+
+
+def _is_unused(row: PartitionLag) -> bool:
+    """Return whether a partition was assigned only in the past, and has received no records since."""
+    return row.committed is None and not row.members and row.lag == 0 and not row.lost
+
+
+def join_offsets(consumer_counts: Mapping[str, _Counts]) -> dict[str, dict[Partition, int]]:
+    """Return, by group, the end that each partition without a commit had when it was first assigned."""
+    by_group = {}
+    for name, counts in consumer_counts.items():
+        offsets = counts.get(JOIN_OFFSET_KEY, {})
+        by_group[name] = {partition: offset for partition, offset in offsets.items() if offset is not None}
+    return by_group
 
 
 def total_lost(counts: Iterable[int | None]) -> int | None:
@@ -126,7 +149,7 @@ def _offsets_below_log_start(row: PartitionLag, log_start: int | None) -> int | 
 def _with_coordinator_counts(row: PartitionLag, counts: _Counts, log_start: int | None) -> PartitionLag:
     """Return the row of a consumer group with the counts that its coordinator has reported."""
     partition = row.topic, row.partition
-    row = replace(row, lost=counts[LOST_KEY].get(partition, 0))
+    row = replace(row, lag=_counted_lag(row, counts), lost=counts[LOST_KEY].get(partition, 0))
     # A coordinator that reports only the lost records leaves the skipped ones unknown.
     if any(key not in counts for key in _COORDINATOR_KEYS):
         return row
@@ -135,6 +158,18 @@ def _with_coordinator_counts(row: PartitionLag, counts: _Counts, log_start: int 
     start = max(counts[SKIPPED_START_KEY].get(partition) or 0, log_start or 0)
     end = counts[SKIPPED_END_KEY].get(partition) or 0
     return replace(row, skipped=skipped, recover_from=start if skipped and start < end else None)
+
+
+def _counted_lag(row: PartitionLag, counts: _Counts) -> int | None:
+    """Return the lag as the brokers count it for their metrics, unless the client has found an even lower limit.
+
+    Brokers read only the headers of batches, so they examine a longer range, and the user needs no permission to read.
+    """
+    start = counts.get(COUNTED_FROM_KEY, {}).get(row.key)
+    if start is None or start != row.committed or row.lag is None or row.end is None:
+        return row.lag
+    empty_offsets = counts[EMPTY_OFFSETS_KEY][row.key] or 0
+    return min(row.lag, max(0, row.end - start - empty_offsets))
 
 
 def _with_share_counts(row: PartitionLag, counts: _ShareCounts, log_start: int | None) -> PartitionLag:
@@ -156,15 +191,15 @@ def _with_share_counts(row: PartitionLag, counts: _ShareCounts, log_start: int |
     return replace(row, skipped=0)
 
 
-def _coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dict[str, _Counts]:
+def coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dict[str, _Counts]:
     """Return the counts of the groups whose coordinators report their losses."""
     by_coordinator: dict[int, list[str]] = defaultdict(list)
     for group in groups:
-        if group.coordinator is not None:
+        if group.type != SHARE and group.coordinator is not None:
             by_coordinator[group.coordinator].append(group.name)
     by_group: dict[str, _Counts] = {}
     for broker_id, names in by_coordinator.items():
-        by_group |= _request_counts(protocol, broker_id, names, _COORDINATOR_KEYS)
+        by_group |= _request_counts(protocol, broker_id, names, _COORDINATOR_KEYS + _LAG_KEYS)
     return {name: counts for name, counts in by_group.items() if LOST_KEY in counts}
 
 

@@ -18,6 +18,7 @@ time. For such a request, pass `ProtocolAdmin.retrying` a function that finds th
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 import threading
 import time
@@ -80,10 +81,12 @@ class ProtocolAdmin:
     Several threads may share the client. A lock lets only one of them run the event loop, so their requests take turns.
     """
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, max_request_s: float = math.inf) -> None:
+        """`max_request_s` limits the timeout of each request, so that a retry reaches another broker sooner."""
         import asyncio  # It is slow to load, and most commands need only librdkafka.
 
         self._target = target
+        self._max_request_s = max_request_s
         self._lock = threading.Lock()
         # With a factory, the runner does not make its loop the thread's current one.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
@@ -237,6 +240,8 @@ class ProtocolAdmin:
     ) -> T:
         """Run `request` on the private event loop. If it goes to a particular broker, `broker_id` must name that broker."""
         import asyncio
+
+        timeout_s = min(timeout_s, self._max_request_s)
 
         async def run(cluster: Cluster) -> T:
             # The loop has not run since the last call, so let it notice connections that brokers have closed.

@@ -427,7 +427,8 @@ def test_an_empty_properties_file_does_not_select_the_local_cluster_silently(tmp
 
 
 def topic_lags(monkeypatch, admin, described):
-    monkeypatch.setattr(all_groups, "with_losses", lambda *arguments: arguments[-1])
+    monkeypatch.setattr(all_groups, "with_losses", lambda *arguments: arguments[-2])
+    monkeypatch.setattr(all_groups, "coordinator_counts", lambda *_: {})
     progress = all_groups.AllGroups(None, admin, None).topic_progress(described)
     return {name: {topic: row.lag for topic, row in topics.items()} for name, topics in progress.items()}
 

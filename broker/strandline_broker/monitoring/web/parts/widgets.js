@@ -94,14 +94,17 @@ function withoutLag({ lost, skipped, dropped, deadLetters }) {
 }
 
 /** Describe whether a lag is growing or shrinking. `counts` has the group's `lost`, `skipped`, `dropped` and `deadLetters`. */
-export function lagTrend(samples, counts) {
+export function lagTrend(samples, counts, secondsLeft = null) {
   const [change, lag] = [changePerSecond(samples), samples.at(-1)?.[1]];
   if (lag === 0) return withoutLag(counts);
   if (change === null) return null;
   if (change === 0) return muted("steady");
   const speed = Math.abs(change);
   const rate = speed >= 1 ? `${number(speed)}/s` : `${number(Math.max(60 * speed, 1))}/min`;
-  return change > 0 ? h("span.warn", `+${rate}`) : `−${rate}, ${duration((1000 * lag) / speed)} left`;
+  if (change > 0) return h("span.warn", `+${rate}`);
+  // Members of a consumer group cannot take over each other's backlog, so the group's rate does not give the time left.
+  const seconds = counts.type === "share" || counts.members === 1 ? lag / speed : secondsLeft;
+  return seconds === null ? `−${rate}` : `−${rate}, ${duration(1000 * seconds)} left`;
 }
 
 const lostCount = (lost) => (lost > 0 ? h("strong.bad", number(lost)) : number(lost));

@@ -1,9 +1,9 @@
-// One group: its members and its lag per partition, with the members that have stopped committing.
-// The members of a share group share partitions, so a member has no lag of its own and is never marked as stalled.
+// One group: its members and its lag per partition, with the server's diagnosis of why it is behind.
+// The members of a share group share partitions, so a member has no lag of its own.
 
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { UNKNOWN, compact, completeSum, duration, isKnown, number, plural, sentence, visible } from "../lib/format.js";
+import { UNKNOWN, compact, completeSum, isKnown, number, plural, sentence, visible } from "../lib/format.js";
 import { totalLost, watchGroups } from "../lib/groups.js";
 import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
@@ -11,14 +11,14 @@ import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
 import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, lostColumn, meter, muted, notice, skippedColumn, tiles, topicLink } from "../parts/widgets.js";
 
-// Three times the default of auto.commit.interval.ms.
-const STALLED_AFTER_MS = 15_000;
+const TITLES = { StuckPartition: "Stuck partition", OpenTransaction: "Open transaction", SlowMember: "Slow member", RepeatedRebalances: "Repeated rebalances", ExpiredLocks: "Expired locks" };
+const BADGES = { StuckPartition: "stuck", OpenTransaction: "blocked", SlowMember: "slow" };
+const MAX_FINDINGS = 5;
+const NO_COMMIT_NOTE = "An assigned partition with no commit yet counts from its first record, even if its consumer has started at the end.";
 const MAX_RESETS = 5;
 const SHARE_NOTE = "The group is done with all records before the start offset. The lag omits later records that are acknowledged or archived.";
 const DELIVERY_NOTE = "Members hold a lock on records in flight. Dropped records reached the delivery limit since the partition's leader started, and have no dead letter.";
 const UNKNOWN_NOTE = "A dash means unknown, because only the leader's HTTP port reports them; see the console's option --status-url.";
-// When each lagging partition of the displayed group was first seen with its current member and committed offset.
-let progress = { group: null, since: new Map() };
 
 export function groupView(app) {
   const { name } = app.route;
@@ -27,23 +27,16 @@ export function groupView(app) {
   return [heading(name, { parent: "Groups", badges: resource.data && groupState(resource.data.state) }), loaded(resource, details)];
 }
 
-/** Return the partitions with `stalledMs`: how long a member has had records to read there without committing, or 0. */
-function withStalls(group) {
-  if (progress.group !== group) {
-    const now = Date.now();
-    const keys = group.partitions.filter((one) => one.lag > 0 && one.member).map((one) => progressKey(group, one));
-    progress = { group, now, since: new Map(keys.map((key) => [key, progress.since.get(key) ?? now])) };
-  }
-  return group.partitions.map((one) => {
-    const idleMs = progress.now - progress.since.get(progressKey(group, one));
-    return { ...one, group: group.type === "share" ? null : group.name, stalledMs: idleMs >= STALLED_AFTER_MS ? idleMs : 0 };
-  });
+const keyOf = ({ topic, partition }) => `${topic} ${partition}`;
+
+/** Return the partitions with `mark`: the badge of the finding that names the partition, if there is one. */
+function withMarks(group) {
+  const marks = new Map(group.diagnosis.findings.flatMap((finding) => finding.partitions.map((partition) => [keyOf(partition), BADGES[finding.reason]])));
+  return group.partitions.map((partition) => ({ ...partition, group: group.type === "share" ? null : group.name, mark: marks.get(keyOf(partition)) }));
 }
 
-const progressKey = (group, one) => JSON.stringify([group.name, one.topic, one.partition, one.member, one.committed]);
-
 function details(group) {
-  const partitions = withStalls(group);
+  const partitions = withMarks(group);
   const members = new Map(group.members.map((member) => [member.id, { ...member, partitions: [] }]));
   for (const one of partitions) for (const id of one.members) members.get(id).partitions.push(one);
   const isShare = group.type === "share";
@@ -51,10 +44,10 @@ function details(group) {
   const total = (valueOf) => number(partitions.length > 0 ? completeSum(partitions, valueOf) : null);
   const lost = totalLost(partitions.map((partition) => partition.lost));
   const skipped = totalLost(partitions.map((partition) => partition.skipped));
-  const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
+  const lacksCommit = !isShare && partitions.some((partition) => partition.lag > 0 && !isKnown(partition.committed));
   return [
     tiles(
-      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag), { ...group, lost, skipped })],
+      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag), { ...group, lost, skipped }, group.diagnosis.secondsLeft)],
       ["Lost", compact(lost), "deleted unread"],
       skipped > 0 && ["Skipped", compact(skipped), "jumped over"],
       isShare && ["In flight", total((one) => one.inFlight), "records"],
@@ -66,10 +59,10 @@ function details(group) {
     ),
     lost > 0 && lossNotice(lost, partitions),
     skipped > 0 && skipNotice(skipped, group.name, partitions),
-    stalled.length > 0 && stallNotice(stalled, members),
+    diagnosisNotices(group.diagnosis, partitions),
     group.settings?.config && card("Dead-letter topic", deadLetters(group.settings.config)),
     card("Members", memberTable([...members.values()], isShare)),
-    card("Partitions", partitionTable(partitions, members, isShare), isShare && h("p.footnote", `${SHARE_NOTE} ${DELIVERY_NOTE} `, partitions.some((one) => !isKnown(one.dropped)) && UNKNOWN_NOTE)),
+    card("Partitions", partitionTable(partitions, members, isShare), lacksCommit && h("p.footnote", NO_COMMIT_NOTE), isShare && h("p.footnote", `${SHARE_NOTE} ${DELIVERY_NOTE} `, partitions.some((one) => !isKnown(one.dropped)) && UNKNOWN_NOTE)),
     group.settings && card("Settings", group.settings.problem ? empty("The settings are hidden", `${sentence(group.settings.problem)}.`) : settingsTable(group.settings, "settings-")),
   ];
 }
@@ -106,16 +99,21 @@ function skipNotice(skipped, name, partitions) {
   );
 }
 
-function stallNotice([worst, ...others], members) {
-  const member = members.get(worst.member);
-  return notice(
-    "warn",
-    h("strong", `${visible(member.client)} has not committed in ${worst.topic}-${worst.partition} for ${duration(worst.stalledMs)}. `),
-    `Its lag there is ${plural(worst.lag, "record")}. `,
-    others.length > 0 && `${plural(others.length, "more partition")} stalled. `,
-    nextRecordLink(worst, "See the next record"),
-  );
+function diagnosisNotices({ findings, unknown }, partitions) {
+  const subject = findings.length > 0 ? "Other causes of lag are" : "The cause of the lag is";
+  return [
+    findings.slice(0, MAX_FINDINGS).map((finding) => findingNotice(finding, partitions)),
+    findings.length > MAX_FINDINGS && h("p.muted", `The tables mark ${plural(findings.length - MAX_FINDINGS, "more finding")}.`),
+    unknown.length > 0 && h("p.muted", visible(`${subject} unknown: ${unknown.slice(0, MAX_FINDINGS).join("; ")}.`)),
+  ];
 }
+
+function findingNotice(finding, partitions) {
+  const stuck = finding.reason === "StuckPartition" && partitions.find((partition) => keyOf(partition) === keyOf(finding.partitions[0]));
+  return notice("warn", h("strong", `${TITLES[finding.reason]}: `), visible(finding.message), h("div", `${finding.advice} `, stuck && nextRecordLink(stuck, "See the next record")));
+}
+
+const markBadge = (partition) => partition?.mark && badge(partition.mark, "warn");
 
 function nextRecordLink({ topic, partition, committed, group }, text) {
   return h("a", { href: href(["topics", topic, "records"], { start: "offset", at: committed ?? 0, partition, group }) }, text);
@@ -123,7 +121,7 @@ function nextRecordLink({ topic, partition, committed, group }, text) {
 
 function memberTable(members, isShare) {
   const lagOf = (member) => completeSum(member.partitions, (one) => one.lag);
-  const client = (member) => [visible(member.client), member.partitions.some((one) => one.stalledMs) && badge("stalled", "warn")];
+  const client = (member) => [visible(member.client), markBadge(member.partitions.find((partition) => partition.mark))];
   return table({
     label: "Members",
     prefix: "members-",
@@ -143,7 +141,7 @@ function memberTable(members, isShare) {
 function partitionTable(partitions, members, isShare) {
   const maxLag = partitions.reduce((max, one) => Math.max(max, one.lag ?? 0), 0);
   const linkOf = (one) => one.lag > 0 && nextRecordLink(one, isShare ? "Oldest record" : "Next record");
-  const clientCell = (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")];
+  const clientCell = (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), markBadge(one)];
   // A phone has no room for all columns, so the first one also shows the link and the client or the deliveries.
   const summary = (one) => (isShare ? muted(`${number(one.inFlight)} in flight, ${number(one.dropped)} dropped`) : clientCell(one));
   const partitionCell = (one) => [topicLink(one.topic), muted(` ${one.partition}`), h("div.narrow", summary(one)), h("div.narrow", linkOf(one))];
@@ -157,14 +155,14 @@ function partitionTable(partitions, members, isShare) {
       { title: "Partition", cell: partitionCell, sort: (one) => `${one.topic} ${one.partition}` },
       isShare && { title: "Members", numeric: true, wide: true, cell: (one) => number(one.members.length), sort: (one) => one.members.length },
       !isShare && { title: "Client", wide: true, cell: clientCell, sort: clientOf },
-      { title: isShare ? "Start offset" : "Committed", numeric: true, cell: (one) => number(one.committed) },
+      { title: isShare ? "Start offset" : "Committed", numeric: true, cell: (one) => (isShare || isKnown(one.committed) ? number(one.committed) : muted("no commit yet")) },
       { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
       { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
       lostColumn(partitions, (partition) => partition.lost),
       skippedColumn(partitions, (partition) => partition.skipped),
       isShare && { title: "In flight", numeric: true, wide: true, cell: (one) => number(one.inFlight), sort: (one) => one.inFlight },
       isShare && { title: "Dropped", numeric: true, wide: true, cell: (one) => number(one.dropped), sort: (one) => one.dropped },
-      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), linkOf(one)) },
+      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.mark ? "warn" : null), linkOf(one)) },
     ],
   });
 }

@@ -1,0 +1,132 @@
+"""The diagnosis of consumers whose offsets are functions of time, as the real trackers measure them."""
+
+import pytest
+
+from strandline_broker.coordinator.activity_report import ActivityReport, decode_report, encode_report
+from strandline_broker.group.rebalances import Trigger
+from strandline_broker.share.failures import ExpiredLocks
+from strandline_cli.client.admin.diagnosis import Activity, Kind, diagnose
+from strandline_cli.client.admin.groups import Group, Member, PartitionLag
+from strandline_cli.console.observed_progress import ObservedProgress
+
+
+def history(*partitions, seconds=300, **facts):
+    """Return a diagnosis for every five seconds. A partition is its owner, and a function from time to offset and end."""
+    members = {}
+    for index, (owner, _) in enumerate(partitions):
+        members.setdefault(owner, Member(owner, owner, "/host", None, [])).partitions.append(("t", index))
+    group, progress = Group("g", "classic", "stable", 0, "", list(members.values())), ObservedProgress()
+    diagnoses = []
+    for now in range(0, seconds + 1, 5):
+        rows = []
+        for index, (owner, offsets_at) in enumerate(partitions):
+            offset, end = offsets_at(now)
+            rows.append(PartitionLag("t", index, offset, end, end - (offset or 0), [members[owner]]))
+        diagnoses.append(diagnose(group, rows, Activity(progress.observe("g", rows, 1000 * now), **facts)))
+    return diagnoses
+
+
+def causes(diagnosis):
+    return [(finding.kind, finding.member_id) for finding in diagnosis.findings]
+
+
+def backlog(rate):
+    return lambda now: (rate * now, 1_000_000)
+
+
+def keeping_up(rate):
+    return lambda now: (rate * now, rate * (now + 4))
+
+
+HEALTHY = {
+    "a backlog": [("a", backlog(20)), ("b", backlog(30))],
+    "one partition after the other": [
+        ("a", lambda now: (min(20 * now, 3000), 3000)),
+        ("a", lambda now: (20 * (now - 150) if now > 150 else None, 9000)),
+        ("a", backlog(0)),
+    ],
+    "a quiet member beside a busy one": [("a", keeping_up(1)), ("b", keeping_up(1000))],
+    "a burst after a long idle time": [("a", lambda now: (20 * max(now - 100, 0), 50_000 * (now >= 100)))],
+    "a commit every 30 seconds": [("a", lambda now: (now - now % 30, now + 1))],
+}
+
+
+@pytest.mark.parametrize("name", HEALTHY)
+def test_a_healthy_consumer_never_has_a_finding(name):
+    diagnoses = history(*HEALTHY[name])
+    assert [causes(diagnosis) for diagnosis in diagnoses if diagnosis.findings] == []
+    assert diagnoses[-1].unknown == []
+
+
+@pytest.mark.parametrize("offsets", [backlog(0), lambda now: (None, now)])
+def test_a_partition_is_stuck_although_its_member_keeps_up_elsewhere(offsets):
+    diagnoses = history(("a", keeping_up(10)), ("a", offsets), seconds=50)
+    assert diagnoses[2].unknown == ["the progress of 1 member has not been measured for 30 seconds yet"]
+    (finding,) = diagnoses[-1].findings
+    assert (finding.kind, finding.partitions) == (Kind.STUCK_PARTITION, [("t", 1)])
+
+
+def test_an_open_transaction_is_not_blamed_on_a_record():
+    assert causes(history(("a", backlog(0)), stable_offsets={("t", 0): 0})[-1]) == [
+        (Kind.OPEN_TRANSACTION, "a")
+    ]
+
+
+def test_the_time_left_is_that_of_the_slow_member():
+    diagnosis = history(("a", backlog(20)), ("b", backlog(400)))[-1]
+    assert (causes(diagnosis), diagnosis.seconds_left) == ([(Kind.SLOW_MEMBER, "a")], 49_700)
+
+
+def test_a_member_is_slow_if_records_arrive_faster():
+    diagnosis = history(("a", lambda now: (10 * now, 30 * now)))[-1]
+    assert (
+        diagnosis.findings[0].message
+        == "a on host commits 10 records/s, while its partitions receive 30 records/s."
+    )
+    assert diagnosis.seconds_left is None
+
+
+@pytest.mark.parametrize("offsets", [lambda _: (None, 500), lambda now: (100 * now, 50_000 + 101 * now)])
+def test_ambiguous_progress_is_unknown(offsets):
+    diagnosis = history(("a", offsets))[-1]
+    assert (diagnosis.findings, len(diagnosis.unknown)) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("events", "quiet_s", "is_loop"),
+    [
+        ("a:left a:joined " * 3, 0, True),
+        ("a:session_timeout a:joined " * 3, 0, True),
+        ("a:rejoined " * 4, 0, True),
+        ("a:left a:joined " * 3, 600, False),
+        ("a:left " * 5 + "a:joined " * 5, 0, False),
+        ("".join(f"{host}:left z:rejoined {host}:joined z:rejoined " for host in "abcde"), 0, False),
+    ],
+)
+def test_only_a_client_that_keeps_returning_is_a_loop(events, quiet_s, is_loop):
+    triggers = []
+    for number, event in enumerate(reversed(events.split())):
+        host, cause = event.split(":")
+        triggers.insert(0, Trigger(cause, "app", host, age_ms=1000 * (quiet_s + 10 * number)))
+    diagnosis = history(("a", backlog(20)), seconds=0, triggers=triggers)[-1]
+    assert causes(diagnosis) == [(Kind.REPEATED_REBALANCES, None)] * is_loop
+
+
+@pytest.mark.parametrize(("age_ms", "count"), [(1000, 1), (3_600_000, 0)])
+def test_only_recently_expired_locks_are_a_finding(age_ms, count):
+    activity = Activity(locks=[(("t", 0), ExpiredLocks(9, 3, age_ms, 30_000))])
+    diagnosis = diagnose(
+        Group("g", "share", "empty", 0, "", []), [PartitionLag("t", 0, 0, 9, 9, [])], activity
+    )
+    assert causes(diagnosis) == [(Kind.EXPIRED_LOCKS, None)] * count
+
+
+def test_a_report_omits_hidden_topics_and_tolerates_newer_fields():
+    locks = ExpiredLocks(9, 3, 0, 30_000)
+    report = ActivityReport(locks={("a.b-1", 2): locks, ("secret", 0): locks})
+    entries = encode_report(report, lambda topic: topic != "secret")
+    newer = {key: value.replace("]", ", 1]") for key, value in entries.items()} | {
+        "strandline.activity.new": "1"
+    }
+    assert decode_report(newer) == ActivityReport(locks={("a.b-1", 2): locks})
+    assert decode_report({}) is None
