@@ -6181,6 +6181,55 @@ data:
           "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
           "targets": [{"refId": "A", "expr": "max by (instance) (strandline_broker_demoted{job=~\"$job\"})", "legendFormat": "{{instance}}"}],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {"id": 40, "type": "row", "title": "Causes of lag", "collapsed": false, "gridPos": {"h": 1, "w": 24, "x": 0, "y": 57}, "panels": []},
+        {
+          "id": 41,
+          "type": "timeseries",
+          "title": "Rebalances in 15 minutes",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 0, "y": 58},
+          "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(10, sum by (group, reason) (increase(strandline_group_rebalances_total{job=~\"$job\"}[15m])))",
+              "legendFormat": "{{group}} · {{reason}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 42,
+          "type": "timeseries",
+          "title": "Expired locks in 15 minutes",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 8, "y": 58},
+          "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(10, sum by (group, topic) (increase(strandline_group_expired_locks_total{job=~\"$job\"}[15m])))",
+              "legendFormat": "{{group}} · {{topic}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
+        },
+        {
+          "id": 43,
+          "type": "timeseries",
+          "title": "Initial backlog without a commit",
+          "datasource": {"type": "prometheus", "uid": "${datasource}"},
+          "gridPos": {"h": 8, "w": 8, "x": 16, "y": 58},
+          "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(10, max by (group, topic) (strandline_group_initial_backlog_records{job=~\"$job\"}))",
+              "legendFormat": "{{group}} · {{topic}}"
+            }
+          ],
+          "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}
         }
       ]
     }

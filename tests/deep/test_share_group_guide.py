@@ -1,14 +1,18 @@
-"""The share group guide's commands return rejected jobs to their queue."""
+"""The share group guide's commands spread jobs over the workers, and return rejected jobs to their queue."""
 
 from __future__ import annotations
 
+import contextlib
 import json
+import subprocess
+import sys
+import textwrap
 
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 from tests.harness import search
 from tests.harness.dev_cluster import DevCluster
-from tests.harness.pages import commands, run
+from tests.harness.pages import code_blocks, commands, run
 from tests.harness.waiting import wait_for
 
 pytestmark = [
@@ -17,6 +21,13 @@ pytestmark = [
 ]
 
 PAGE = "docs/guides/share-groups.md"
+SEND_EMAIL = r"""
+import os
+
+def send_email(address):
+    time.sleep(0.05)
+    os.write(1, address + b"\n")
+"""
 
 
 def reject_one_job(bootstrap: str) -> None:
@@ -52,3 +63,28 @@ def test_each_failed_job_is_queued_again_once(tmp_path):
 
     assert (again["value"], again["headers"]) == (original["value"], [])
     assert again["timestamp"] > original["timestamp"]
+
+
+def test_a_thousand_jobs_run_once_each(tmp_path):
+    """One worker would need 50 s for all jobs, which is longer than their locks last."""
+    configure, produce, *_ = commands(PAGE)
+    (listing,) = code_blocks(PAGE, "python")
+    sent = tmp_path / "sent"
+
+    def lag() -> int | None:
+        return json.loads(run(tmp_path, "strandline groups list mailers -o json").stdout)["lag"]
+
+    with (
+        DevCluster(tmp_path / ".strandline", internal_partitions=1) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        for line in (configure.line, produce.line.replace("echo ann@example.org", "seq 1000")):
+            assert run(tmp_path, line).returncode == 0
+        program = SEND_EMAIL + textwrap.dedent(listing).replace("localhost:9092", cluster.bootstrap)
+        output = stack.enter_context(sent.open("a"))
+        for _ in range(5):
+            worker = stack.enter_context(subprocess.Popen([sys.executable, "-c", program], stdout=output))
+            stack.callback(worker.kill)
+        wait_for(lambda: len(sent.read_text().split()) >= 1000 and lag() == 0)
+
+    assert sorted(map(int, sent.read_text().split())) == list(range(1, 1001))

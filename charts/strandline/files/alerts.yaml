@@ -475,13 +475,31 @@ groups:
       - alert: StrandlineGroupFallsBehind
         expr: >-
           max by (namespace, group, topic) (strandline_group_lag_records) > 1000
-          and max by (namespace, group, topic) (deriv(strandline_group_lag_records[30m])) > 0
+          and max by (namespace, group, topic) (deriv(strandline_group_lag_records[30m])) >= 0
         for: 30m
         labels:
           severity: warning
         annotations:
           summary: "Group {{ $labels.group }} falls behind on {{ $labels.topic }}"
-          description: "Its lag is {{ $value }} records and has been growing for 30 minutes."
+          description: "Its lag is {{ $value }} records and has not fallen for 30 minutes."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
+      - alert: StrandlineGroupKeepsRebalancing
+        expr: sum by (namespace, group) (increase(strandline_group_rebalances_total{reason!="joined"}[15m])) > 1.5
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Group {{ $labels.group }} keeps rebalancing"
+          description: "For 30 minutes, its members have kept leaving, timing out or rejoining. `strandline groups describe` names the client."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
+      - alert: StrandlineShareLocksExpire
+        expr: sum by (namespace, group, topic) (increase(strandline_group_expired_locks_total[10m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The locks of share group {{ $labels.group }} keep expiring on {{ $labels.topic }}"
+          description: "About {{ $value | humanize }} records were not acknowledged in time in 10 minutes, so their jobs run again."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
       # The count moves between brokers with its group, and may be above zero in its first sample. increase() handles neither.
       - alert: StrandlineGroupLostRecords
