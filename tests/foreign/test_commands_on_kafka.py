@@ -181,7 +181,7 @@ def test_records_are_loaded_and_deleted(run, server):
     assert "no records to delete" in run("topics delete-records loaded --before 1h")
     assert "group unread loses up to 1 record " in run("topics delete-records loaded --before 1")
     assert run("consume loaded") == '{"id":"2","item":"hat"}\n'
-    producer = Producer({"bootstrap.servers": server, "transactional.id": "loading"})
+    producer = Producer({"bootstrap.servers": server, "transactional.id": "loading", "log_level": 0})
     producer.init_transactions(60)
     producer.begin_transaction()
     producer.produce("loaded", b"open")

@@ -80,19 +80,19 @@ def delete_records(
             f"unexpected argument {others[0]}; name one topic, and repeat -p for each partition"
         )
     admin = target.admin()
-    plan = plan_deletion(admin, topic, numbers, before)
+    protocol = click.get_current_context().with_resource(closing(ProtocolAdmin(target)))
+    plan = plan_deletion(admin, protocol, topic, numbers, before)
     if before.kind is Kind.TIME:
         note(f"each partition is kept from its first record at or after {format_time(before.number)}")
         _warn_about_older_records(target, admin, plan, before.number)
     if not plan.new_starts:
         click.echo(f"topic/{topic} has no records to delete before that position")
         return
-    with closing(ProtocolAdmin(target)) as protocol:
-        _print_plan(plan, count_ranges(target, admin, plan.deleted))
-        _warn_about_groups(find_unread(AllGroups(target, admin, protocol), plan))
-        if not (dry_run or yes) and is_interactive():
-            click.confirm("Delete these records?", abort=True, err=True)
-        failures = {} if dry_run else delete_planned(admin, protocol, plan)
+    _print_plan(plan, count_ranges(target, admin, plan.deleted))
+    _warn_about_groups(find_unread(AllGroups(target, admin, protocol), plan))
+    if not (dry_run or yes) and is_interactive():
+        click.confirm("Delete these records?", abort=True, err=True)
+    failures = {} if dry_run else delete_planned(protocol, plan)
     for (_, number), offset in plan.new_starts.items():
         if (topic, number) not in failures:
             click.echo(

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.admin.topics import describe_values
 from strandline_cli.client.denials import advice
 from strandline_cli.client.lookups import find_topic, permitted_topics
@@ -25,6 +26,9 @@ from strandline_cluster.validation.quantity import format_time
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
+    from strandline_cli.kafka.cluster import TopicInfo
+
+_METADATA_TIMEOUT_S: Final = 5.0
 _MAX_GROUPS: Final = 1_000
 _SELECT_OTHERS: Final = (
     "nothing was deleted; check `strandline status`, or select the other partitions with --partition"
@@ -36,7 +40,7 @@ class DeletionPlan:
     """The offsets to delete from the selected partitions of a topic."""
 
     topic: str
-    topic_id: str
+    topic_id: bytes
     """Distinguishes the topic from a later one with the same name."""
     settings: Mapping[str, str] | None
     """None if the user lacks the permission DescribeConfigs."""
@@ -58,9 +62,12 @@ class UnreadOffsets(NamedTuple):
     """The reasons why groups may be missing."""
 
 
-def plan_deletion(admin: AdminClient, topic: str, numbers: Collection[int], before: Position) -> DeletionPlan:
+def plan_deletion(
+    admin: AdminClient, protocol: ProtocolAdmin, topic: str, numbers: Collection[int], before: Position
+) -> DeletionPlan:
     """Plan to delete all records before a position. Empty `numbers` select all partitions. Raises ClickException."""
     description = find_topic(admin, topic)
+    topic_id = read_topic(protocol, topic).id
     if description.is_internal:
         raise click.ClickException(
             f"topic {topic} is internal, and the brokers need all its records; to remove a group's offsets, use: "
@@ -82,9 +89,23 @@ def plan_deletion(admin: AdminClient, topic: str, numbers: Collection[int], befo
         new_start = max(starts[partition], stops[partition])
         deleted[partition] = range(starts[partition], new_start)
         kept[partition] = range(new_start, ends[partition])
-    plan = DeletionPlan(topic, str(description.topic_id), settings, deleted, kept)
+    plan = DeletionPlan(topic, topic_id, settings, deleted, kept)
     _check_transactions(admin, plan.new_starts)
     return plan
+
+
+def read_topic(protocol: ProtocolAdmin, topic: str) -> TopicInfo:
+    """Return a topic's id and leaders. Unlike `find_topic`, this moves on from a stalled broker. Raises ClickException."""
+
+    def attempt() -> dict[str, TopicInfo]:
+        return protocol.call_once(lambda cluster: cluster.describe([topic]), timeout_s=_METADATA_TIMEOUT_S)
+
+    described = protocol.retrying(attempt)
+    if topic not in described:
+        raise click.ClickException(
+            f"the cluster no longer reports topic {topic}; check it with: strandline topics"
+        )
+    return described[topic]
 
 
 def leaders_of(description: Any) -> dict[Partition, int]:

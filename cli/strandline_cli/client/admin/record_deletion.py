@@ -9,19 +9,15 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
 
 from strandline_broker.errors import ErrorCode
-from strandline_cli.client.admin.deletion_plan import DeletionPlan, leaders_of
+from strandline_cli.client.admin.deletion_plan import DeletionPlan, read_topic
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of, is_retriable
-from strandline_cli.client.lookups import find_topic
 from strandline_cli.client.positions import Partition
 from strandline_cli.kafka.requests.topics import delete_records
-
-if TYPE_CHECKING:
-    from confluent_kafka.admin import AdminClient
 
 _RETRY_FOR_S: Final = 30.0
 _RETRY_PAUSE_S: Final = 0.5
@@ -46,15 +42,13 @@ class Failure(NamedTuple):
     """A leader advances its log start before it waits for the replicas, so a temporary error proves nothing."""
 
 
-def delete_planned(
-    admin: AdminClient, protocol: ProtocolAdmin, plan: DeletionPlan
-) -> dict[Partition, Failure]:
+def delete_planned(protocol: ProtocolAdmin, plan: DeletionPlan) -> dict[Partition, Failure]:
     """Delete the plan's records, and return the partitions that have failed. Raises TopicReplacedError."""
     pending = plan.new_starts
     failures: dict[Partition, Failure] = {}
     deadline = time.monotonic() + _RETRY_FOR_S
     while True:
-        errors = _attempt(admin, protocol, plan, pending)
+        errors = _attempt(protocol, plan, pending)
         for partition in pending.keys() - errors.keys():
             failures.pop(partition, None)
         for partition, error in errors.items():
@@ -69,18 +63,20 @@ def delete_planned(
 
 
 def _attempt(
-    admin: AdminClient, protocol: ProtocolAdmin, plan: DeletionPlan, new_starts: Mapping[Partition, int]
+    protocol: ProtocolAdmin, plan: DeletionPlan, new_starts: Mapping[Partition, int]
 ) -> dict[Partition, click.ClickException]:
     """Send one request to each current leader, and return the errors."""
     try:
-        description = find_topic(admin, plan.topic)
+        topic = read_topic(protocol, plan.topic)
     except click.ClickException as error:
         return dict.fromkeys(new_starts, error)
-    if str(description.topic_id) != plan.topic_id:
+    if topic.id != plan.topic_id:
         raise TopicReplacedError(
             f"topic {plan.topic} was deleted and created again after the preview; the new topic keeps its records"
         )
-    leaders = leaders_of(description)
+    leaders = {
+        (plan.topic, number): leader.broker for number, leader in topic.leaders.items() if leader.broker >= 0
+    }
     errors: dict[Partition, click.ClickException] = {}
     starts_by_leader: dict[int, dict[Partition, int]] = {}
     for partition, offset in new_starts.items():
