@@ -176,10 +176,10 @@ def test_the_console_shows_topics_records_groups_and_acls(run, server):
 
 
 def test_records_are_loaded_and_deleted(run, server):
-    run("produce loaded --format csv", "id;item\n1;boots\n2;hat\n")
-    run("groups reset unread --topic loaded --to beginning")
+    run("produce loaded --format csv", "id;item\n0;cap\n1;boots\n2;hat\n")
+    run("consume loaded --group unread -n 1")
     assert "no records to delete" in run("topics delete-records loaded --before 1h")
-    assert "group unread loses up to 1 record " in run("topics delete-records loaded --before 1")
+    assert "group unread loses up to 1 record " in run("topics delete-records loaded --before 2")
     assert run("consume loaded") == '{"id":"2","item":"hat"}\n'
     producer = Producer({"bootstrap.servers": server, "transactional.id": "loading", "log_level": 0})
     producer.init_transactions(60)

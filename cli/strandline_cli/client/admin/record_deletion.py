@@ -6,6 +6,7 @@ harmless, unless the topic was deleted and created again. Each attempt therefore
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Mapping
 from functools import partial
@@ -18,9 +19,10 @@ from strandline_cli.client.admin.deletion_plan import DeletionPlan, read_topic
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of, is_retriable
 from strandline_cli.client.positions import Partition
 from strandline_cli.kafka.requests.topics import delete_records
+from strandline_cluster.backoff import Backoff
 
 _RETRY_FOR_S: Final = 30.0
-_RETRY_PAUSE_S: Final = 0.5
+_MAX_PAUSE_S: Final = 1.0
 _REQUEST_TIMEOUT_S: Final = 20.0
 # The response of DeleteRecords has no error message.
 _EXPLANATIONS: Final = {
@@ -47,6 +49,7 @@ def delete_planned(protocol: ProtocolAdmin, plan: DeletionPlan) -> dict[Partitio
     pending = plan.new_starts
     failures: dict[Partition, Failure] = {}
     deadline = time.monotonic() + _RETRY_FOR_S
+    backoff = Backoff(random.SystemRandom(), cap_s=_MAX_PAUSE_S)
     while True:
         errors = _attempt(protocol, plan, pending)
         for partition in pending.keys() - errors.keys():
@@ -59,7 +62,7 @@ def delete_planned(protocol: ProtocolAdmin, plan: DeletionPlan) -> dict[Partitio
         }
         if not pending or time.monotonic() >= deadline:
             return failures
-        time.sleep(_RETRY_PAUSE_S)
+        time.sleep(backoff.next_s())
 
 
 def _attempt(
