@@ -51,6 +51,20 @@ def test_the_page_counts_as_the_status_command_does(status_page: Page, cluster: 
         ).result()
 
 
+def test_brokers_show_their_headroom_and_unknown_is_not_zero(status_page: Page) -> None:
+    page = status_page
+    visit(page, "brokers")
+    expect(rows(page, "Brokers").first).to_contain_text(re.compile(r"\d%"))
+    broker = {"state": "running", "addresses": [], "leads": 1, "replicas": 1, "answers": True}
+    known, unknown = (
+        {"id": 0, "busyShare": 0.62, "syncMs": 3.14},
+        {"id": 1, "busyShare": None, "syncMs": None},
+    )
+    change_overview(page, brokers=[broker | known, broker | unknown])
+    expect(rows(page, "Brokers").locator("td:nth-child(6)")).to_have_text(["62%", "\N{EN DASH}"])
+    expect(rows(page, "Brokers").locator("td:nth-child(7)")).to_have_text(["3.1 ms", "\N{EN DASH}"])
+
+
 def test_five_thousand_topics_are_paged_sorted_and_filtered(status_page: Page) -> None:
     page = status_page
     topics = [{"name": f"topic-{n}", "leaders": [n % 3] * (1 + n % 4), "short": []} for n in range(5000)]

@@ -27,6 +27,7 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.share.failures import ExpiredLocks, FailedRecords
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import Registry
+from strandline_cluster.headroom import Headroom
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.view import ClusterView
 
@@ -464,6 +465,10 @@ class BrokerApi(Protocol):
 
         As for `share_losses`, the counts cover only this broker, and None means that they are unknown.
         """
+        ...
+
+    def headroom(self) -> Headroom:
+        """Return how busy this broker has been recently."""
         ...
 
     def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:

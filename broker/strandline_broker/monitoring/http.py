@@ -1,4 +1,4 @@
-"""The HTTP port: `/healthz`, `/readyz`, `/metrics` and `/v1/{deliveries,identity,partitions,problems,storage,tiers}`.
+"""The HTTP port: `/healthz`, `/readyz`, `/metrics` and the JSON reports below `/v1`.
 
 `/` serves the web front end (`monitoring.assets`), which displays `/v1/overview` and `/v1/topics/NAME` (see
 `monitoring.overview`). No route returns records or ACLs.
@@ -151,6 +151,7 @@ class HttpServer:
         app.router.add_get("/metrics", self._show_metrics)
         app.router.add_get("/v1/partitions", self._show_partitions)
         app.router.add_get("/v1/deliveries", self._show_deliveries)
+        app.router.add_get("/v1/headroom", self._show_headroom)
         app.router.add_get("/v1/identity", self._show_identity)
         app.router.add_get("/v1/problems", self._show_problems)
         app.router.add_get("/v1/storage", self._show_storage)
@@ -264,6 +265,9 @@ class HttpServer:
     async def _healthz(self, _: web.Request) -> web.Response:
         """Respond unconditionally. Any response proves that the process and its event loop are alive."""
         return web.Response(text="ok\n")
+
+    async def _show_headroom(self, _: web.Request) -> web.Response:
+        return web.json_response(self._broker.headroom().to_json(), headers=_RESPONSE_HEADERS)
 
     async def _show_identity(self, _: web.Request) -> web.Response:
         """Name this process, so that the operator can tell that the holder of an overdue Lease is still running."""

@@ -43,6 +43,7 @@ from strandline_broker.monitoring.group_lag import GroupLag, largest
 from strandline_broker.monitoring.group_losses import ShareFailure, failed_in_share_groups
 from strandline_broker.seams.waiting import Pacer
 from strandline_cluster import transitions
+from strandline_cluster.headroom import UNKNOWN_HEADROOM, Headroom
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
     MALFORMED,
@@ -154,12 +155,14 @@ class Share:
     """Rows of (share group, topic, number of records that were deleted before the group received them)."""
     share_failures: list[ShareFailure] = field(default_factory=list)
     """The records that share groups have dropped or sent to a dead-letter topic, in this broker's partitions."""
+    headroom: Headroom = UNKNOWN_HEADROOM
 
     def to_json(self) -> bytes:
         """Return the body of `/v1/share`."""
         return orjson.dumps(
             {
                 "disk": self.disk,
+                "headroom": self.headroom.to_json(),
                 "topics": self.topics,
                 "lags": self.lags,
                 "lagsLeftOut": self.lags_left_out,
@@ -178,6 +181,7 @@ class Share:
             size, free = fields["disk"]
             return cls(
                 disk=(int(size), int(free)),
+                headroom=Headroom.from_json(fields.get("headroom", {})),
                 topics={name: _parse_topic_share(row) for name, row in fields["topics"].items()},
                 lags=[_parse_lag(*row) for row in fields["lags"][:MAX_LAGS]],
                 lags_left_out=int(fields["lagsLeftOut"]),
@@ -359,6 +363,7 @@ class Overview:
         pressure = broker.disk_watch.pressure
         return Share(
             disk=(pressure.total_bytes, pressure.free_bytes),
+            headroom=broker.headroom(),
             topics={topic: totals.rounded() for topic, totals in sums.items()},
             lags=largest(lags.shown, MAX_LAGS),
             lags_left_out=lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
@@ -650,6 +655,7 @@ class Overview:
         # The address of the inter-broker listener is omitted, unless it is the broker's only one.
         internal = self._internal_listener() if len(lease.listeners) > 1 else ""
         size, free = share.disk if share is not None else (-1, -1)
+        headroom = share.headroom if share is not None else UNKNOWN_HEADROOM
         return {
             "id": lease.broker_id,
             "state": state if lease.writable else f"{state}, cannot write",
@@ -662,6 +668,7 @@ class Overview:
             "answers": share is not None,
             "diskBytes": size,
             "freeBytes": free,
+            **headroom.to_json(),
         }
 
 

@@ -89,6 +89,7 @@ from strandline_broker.server.volume import Volume, write_incarnation
 from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.headroom import Headroom
 from strandline_cluster.model import BrokerPhase, ReplicaRef
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import ClusterView
@@ -599,6 +600,7 @@ class Broker:
             clock=self.clock,
             flusher=self.flusher,
             loop_delay=self.loop_delay,
+            loop_time=self.loop_time,
             meter=WorkMeter(self._usage, self.server.metrics, self._loop.time()),
             timer=VolumeTimer(self._disk, self.disk_threads.latency_trial_pool),
             may_time_volume=lambda: self.config.flush == "Fsync" and self.storage.health.writable,
@@ -637,6 +639,10 @@ class Broker:
             remote_reads = self.handlers.fetch.remote_reads
             self.share_delivery = ShareDelivery(self, self.config, self.replicas, remote_reads, producer)
         return self.share_delivery
+
+    def headroom(self) -> Headroom:
+        """See `BrokerApi.headroom`."""
+        return self.slowness.headroom.read()
 
     def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:
         """See `BrokerApi.dropped_records`."""

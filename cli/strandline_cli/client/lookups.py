@@ -44,12 +44,14 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
     return permitted
 
 
-def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
+def is_permitted_on_cluster(
+    admin: AdminClient, operation: str, timeout_s: float = _PERMISSION_TIMEOUT_S
+) -> bool:
     """Return whether the broker reports that the user has an operation such as DESCRIBE on the cluster.
 
     librdkafka sends the request to the controller. If that broker is down, the result is False after a short wait.
     """
-    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=_PERMISSION_TIMEOUT_S)
+    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=timeout_s)
     if future.exception() is not None:
         return False
     return operation in {permitted.name for permitted in future.result().authorized_operations or ()}

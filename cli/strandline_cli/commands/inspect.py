@@ -4,7 +4,7 @@ The commands have two sources of information:
 
 - A *local* cluster is one that `strandline dev` runs in a data directory. Its *store* is an SQLite file with the
   objects that the Kubernetes API server would otherwise hold. The commands read that file, so they work even while the
-  cluster is stopped.
+  cluster is stopped. Only the brokers' load comes from their HTTP ports.
 - A *remote* cluster is named with --server. `status` and `brokers` then show only what a Kafka client can see.
 
 These kinds of objects in the store matter here:
@@ -22,6 +22,7 @@ Other command modules use `with_store` and `read_slices` to read the store, and 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import time
 from collections import Counter
@@ -32,6 +33,8 @@ from typing import Any, NamedTuple, TypeVar
 
 import click
 
+from strandline_cli.client.admin.headroom import read_headroom, read_local_headroom
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents
 from strandline_cli.client.connection import Target
 from strandline_cli.client.lookups import all_topics, read_brokers
@@ -43,6 +46,7 @@ from strandline_cli.output import WIDE, format_table, listed, output_option, pri
 from strandline_cli.store import summary
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.namespaces import namespaced_objects
+from strandline_cluster.headroom import UNKNOWN_HEADROOM, Headroom
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
     CLUSTER,
@@ -68,6 +72,7 @@ from strandline_cluster.wording import plural
 
 T = TypeVar("T")
 Command = Callable[..., Any]
+_LOCAL_BROKER_COLUMNS = (*summary.BROKER_COLUMNS, *summary.HEADROOM_COLUMNS)
 _MAX_PRINTED_REASSIGNMENTS = 20
 """The text of `status` lists this many moving partitions and only counts the rest. The JSON output has all of them."""
 
@@ -84,11 +89,32 @@ def store_options(command: Command) -> Command:
 @output_option
 @cluster_options
 def status(output: str, target: Target) -> None:
-    """Show the health of the cluster: brokers, partitions, and objects that are not ready."""
+    """Show the health of the cluster: brokers, partitions, and objects that are not ready.
+
+    BUSY is how much of its one core a broker has used in the last 15 seconds, and SYNC is the average time of a sync of its
+    volume. With --server, both need the permission DescribeConfigs on the cluster. An unknown value is shown as "-".
+    """
     if target.server:
         _show_remote_status(target, output)
         return
     _show_stored_status(target.existing_data_dir, output)
+
+
+class _LocalBroker(NamedTuple):
+    """One broker in the status of a local cluster."""
+
+    cells: summary.Row
+    """The cells for `summary.BROKER_COLUMNS`."""
+    headroom: Headroom
+
+    @property
+    def row(self) -> summary.Row:
+        """The cells for `_LOCAL_BROKER_COLUMNS`."""
+        return (*self.cells, *summary.headroom_cells(self.headroom))
+
+    def to_json(self) -> Object:
+        names = [column.lower() for column in summary.BROKER_COLUMNS]
+        return {**dict(zip(names, self.cells, strict=True)), **self.headroom.to_json()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +124,7 @@ class _StoredStatus:
     is_running: bool
     """Whether `strandline dev` is running. If it is not, the other fields describe the last state before it stopped."""
     cluster: Object
-    brokers: list[summary.Row]
-    """One table row for each broker, with the cells for `summary.BROKER_COLUMNS`."""
+    brokers: list[_LocalBroker]
     topic_count: int
     """The number of declared topics. It includes those of tenants, whose Topic objects are in other namespaces."""
     slices: Sequence[PartitionSet]
@@ -120,11 +145,10 @@ class _StoredStatus:
         return str(self.cluster["metadata"]["name"])
 
     def to_json(self) -> Object:
-        broker_fields = [column.lower() for column in summary.BROKER_COLUMNS]
         return {
             "running": self.is_running,
             "cluster": self.cluster,
-            "brokers": [dict(zip(broker_fields, row, strict=True)) for row in self.brokers],
+            "brokers": [broker.to_json() for broker in self.brokers],
             "topics": self.topic_count,
             "withoutTopicObject": self.without_topic_object,
             "deleted": self.deleted_topics,
@@ -150,10 +174,11 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
     is_running = layout.in_use()
     leads = summary.leads(slices)
     marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
-    broker_rows = [
-        _broker_row(layout, lease, leads, supervised=is_running, mark=marks.get(lease.broker_id, ""))
-        for lease in leases
-    ]
+    headroom = await _read_local_headroom(layout, leases)
+    local_brokers = []
+    for lease in leases:
+        cells = _broker_row(layout, lease, leads, supervised=is_running, mark=marks.get(lease.broker_id, ""))
+        local_brokers.append(_LocalBroker(cells, headroom.get(lease.broker_id, UNKNOWN_HEADROOM)))
     rebalance_objects, _ = await store.list(REBALANCE)
     rebalances = [Rebalance.from_object(obj) for obj in rebalance_objects]
     other_objects = await _read_other_declared_objects(store)
@@ -163,7 +188,7 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
     return _StoredStatus(
         is_running=is_running,
         cluster=cluster,
-        brokers=broker_rows,
+        brokers=local_brokers,
         topic_count=len(topic_objects) + len(summary.declaring_tenants(slices)),
         slices=slices,
         without_topic_object=summary.without_topic_object(slices, map(summary.topic_name, topic_objects)),
@@ -175,6 +200,15 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
         ],
         reassignment_lines=summary.reassignments(slices),
         problem_lines=problem_lines,
+    )
+
+
+async def _read_local_headroom(layout: DataDir, leases: Sequence[BrokerLease]) -> dict[int, Headroom]:
+    """Return the load of the running brokers. The port of a broker that is down may belong to another process by now."""
+    if not layout.in_use():
+        return {}
+    return await asyncio.to_thread(
+        read_local_headroom, [lease for lease in leases if _is_alive(layout, lease)]
     )
 
 
@@ -212,14 +246,16 @@ def _print_status(health: _StoredStatus) -> None:
     ready = summary.condition(reported, "Ready").get("status", "Unknown")
     if not health.is_running:
         click.echo("the cluster is not running; this is its last state. Start it with: strandline dev")
+    partitions = summary.partitions_text(
+        summary.partition_count(health.slices), summary.internal_partition_count(health.slices)
+    )
     click.echo(
-        f"cluster {health.cluster_name}: ready {ready}, {plural(health.topic_count, 'topic')}, "
-        f"{plural(summary.partition_count(health.slices), 'partition')}, "
+        f"cluster {health.cluster_name}: ready {ready}, {plural(health.topic_count, 'topic')}, {partitions}, "
         f"{reported.get('underReplicated', '?')} under-replicated, "
         f"{reported.get('underMinIsr', '?')} under min.insync.replicas, "
         f"{reported.get('offline', '?')} offline, {reported.get('reassigning', '?')} being reassigned"
     )
-    click.echo(format_table(summary.BROKER_COLUMNS, health.brokers))
+    click.echo(format_table(_LOCAL_BROKER_COLUMNS, [broker.row for broker in health.brokers]))
     if bucket_line := summary.bucket_line(reported):
         click.echo(bucket_line)
     for tenant in reported.get("tenants") or ():
@@ -252,6 +288,7 @@ class _RemoteStatus:
     brokers: list[_Broker]
     topic_count: int
     partition_count: int
+    internal_partition_count: int
     under_replicated: int
     """The number of partitions that have a replica outside the ISR."""
     offline: int
@@ -262,6 +299,7 @@ class _RemoteStatus:
             "brokers": [broker.object for broker in self.brokers],
             "topics": self.topic_count,
             "partitions": self.partition_count,
+            "internalPartitions": self.internal_partition_count,
             "underReplicated": self.under_replicated,
             "offline": self.offline,
         }
@@ -273,7 +311,7 @@ def _show_remote_status(target: Target, output: str) -> None:
         return
     click.echo(
         f"{target.server}: {plural(len(health.brokers), 'broker')}, {plural(health.topic_count, 'topic')}, "
-        f"{plural(health.partition_count, 'partition')}, "
+        f"{summary.partitions_text(health.partition_count, health.internal_partition_count)}, "
         f"{health.under_replicated} under-replicated, {health.offline} offline"
     )
     click.echo(format_table(health.brokers[0].columns, [broker.row for broker in health.brokers]))
@@ -288,6 +326,9 @@ def _read_remote_status(target: Target) -> _RemoteStatus:
         brokers=remote_brokers,
         topic_count=len(user_topics),
         partition_count=sum(len(topic.partitions) for topic in user_topics),
+        internal_partition_count=sum(
+            len(topic.partitions) for topic in topics if topic.topic in INTERNAL_TOPICS
+        ),
         under_replicated=sum(len(partition.isrs) < len(partition.replicas) for partition in partitions),
         offline=sum(partition.leader < 0 for partition in partitions),
     )
@@ -410,21 +451,26 @@ def _find_brokers(names: Sequence[str], target: Target) -> list[_Broker]:
 
 
 async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
-    """Return the brokers of a local cluster, sorted by id. The JSON document of each broker is its Lease."""
+    """Return the brokers of a local cluster, sorted by id. The JSON document of each broker is its Lease and its load."""
     leads = summary.leads(await read_slices(store))
     cluster = await _get_or_fail(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
     marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
-    columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
+    columns = (*_LOCAL_BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
     lease_objects, _ = await store.list(LEASE)
+    headroom = await _read_local_headroom(layout, summary.read_leases(lease_objects))
     stored_brokers = []
     for obj in lease_objects:
         # Each object is parsed separately to keep it paired with its result. A Lease that is not a broker's gives no
         # result.
         for lease in summary.read_leases([obj]):
             mark = marks.get(lease.broker_id, "")
-            row = _broker_row(layout, lease, leads, supervised=layout.in_use(), mark=mark)
+            cells = _broker_row(layout, lease, leads, supervised=layout.in_use(), mark=mark)
+            broker = _LocalBroker(cells, headroom.get(lease.broker_id, UNKNOWN_HEADROOM))
+            document = {**obj, **broker.headroom.to_json()}
             wide_cells = (lease.incarnation or "(stopped)", str(lease.generation), str(lease.renew_time))
-            stored_brokers.append(_Broker(obj, columns, (*row, *wide_cells), narrow_column_count=len(row)))
+            stored_brokers.append(
+                _Broker(document, columns, (*broker.row, *wide_cells), narrow_column_count=len(broker.row))
+            )
     return sorted(stored_brokers, key=lambda broker: int(broker.id))
 
 
@@ -435,20 +481,31 @@ def _remote_brokers(target: Target) -> list[_Broker]:
     led_partitions: Counter[int] = Counter()
     for topic in all_topics(admin).values():
         led_partitions.update(partition.leader for partition in topic.partitions.values())
-    columns = ("BROKER", "ADDRESS", "RACK", "LEADS", "CONTROLLER")
+    with contextlib.closing(ProtocolAdmin(target)) as protocol:
+        headroom_by_id = read_headroom(admin, protocol, [node.id for node in cluster.nodes])
+    columns = ("BROKER", "ADDRESS", "RACK", "LEADS", *summary.HEADROOM_COLUMNS, "CONTROLLER")
     remote_brokers = []
     for node in sorted(cluster.nodes, key=lambda node: int(node.id)):
         address = f"{node.host}:{node.port}"
         leads = led_partitions[node.id]
         is_controller = cluster.controller is not None and cluster.controller.id == node.id
+        headroom = headroom_by_id.get(node.id, UNKNOWN_HEADROOM)
         document = {
             "broker": node.id,
             "address": address,
             "rack": node.rack,
             "leads": leads,
             "controller": is_controller,
+            **headroom.to_json(),
         }
-        row = (str(node.id), address, node.rack or "", str(leads), str(is_controller).lower())
+        row = (
+            str(node.id),
+            address,
+            node.rack or "",
+            str(leads),
+            *summary.headroom_cells(headroom),
+            str(is_controller).lower(),
+        )
         remote_brokers.append(
             _Broker(document, columns, row, narrow_column_count=columns.index("CONTROLLER"))
         )

@@ -35,13 +35,14 @@ from typing import Any
 
 import click
 
+from strandline_cli.client.broker_http import get_json
 from strandline_cli.client.completion import names_of
 from strandline_cli.client.positions import Partition
 from strandline_cli.commands.inspect import read_slices, store_options, with_store
 from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object
 from strandline_cli.store import summary
 from strandline_cli.store.declarations import ANNOTATION_SOURCE
-from strandline_cli.store.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
+from strandline_cli.store.layout import CLUSTER_NAME, DataDir
 from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_cli.store.scale_progress import Snapshot, is_rejected
 from strandline_cli.store.stored_cluster import read_world
@@ -57,7 +58,6 @@ from strandline_cluster.model import (
     Object,
     Rebalance,
     RebalanceMode,
-    http_endpoint,
     new_object,
 )
 from strandline_cluster.sqlite_store import SqliteStore
@@ -657,25 +657,12 @@ def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[Partition, int]:
     Records that are already in the bucket do not count, because a new replica does not copy them. The sizes are only
     for display, so the partitions of a broker that does not respond are left out. The call blocks.
     """
-    import json
-    from urllib.request import ProxyHandler, build_opener
-
-    # The brokers are local, so a proxy from the environment must not be used.
-    opener = build_opener(ProxyHandler({}))
     replica_bytes: dict[Partition, int] = {}
     for lease in leases:
-        endpoint = http_endpoint(lease, INTERNAL_LISTENER) if lease.held else None
-        if endpoint is None:
-            continue
-        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
-        with contextlib.suppress(OSError, ValueError, KeyError):
-            with opener.open(
-                f"http://{host}:{endpoint.port}/v1/partitions", timeout=HTTP_TIMEOUT_S
-            ) as response:
-                replicas = json.load(response)["partitions"]
-            for replica in replicas:
-                if replica["role"] == "leader":
-                    replica_bytes[replica["topic"], replica["partition"]] = _untiered_bytes(replica)
+        report = get_json(lease, "/v1/partitions", HTTP_TIMEOUT_S) or {}
+        for replica in report.get("partitions", ()):
+            if replica["role"] == "leader":
+                replica_bytes[replica["topic"], replica["partition"]] = _untiered_bytes(replica)
     return replica_bytes
 
 

@@ -26,6 +26,7 @@ from strandline_cli.client.admin.activity import require_coordinator
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.diagnosis import diagnose
 from strandline_cli.client.admin.groups import SHARE
+from strandline_cli.client.admin.headroom import read_headroom
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import Target
 from strandline_cli.client.lookups import is_permitted_on_cluster
@@ -46,6 +47,7 @@ from strandline_cli.console.results import (
     split_settings,
     summarize_cluster,
 )
+from strandline_cluster.headroom import Headroom
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient, ClusterMetadata, TopicMetadata  # type: ignore[attr-defined]
@@ -57,6 +59,7 @@ MAX_COUNTED_TOPICS: Final = 100
 _METADATA_TIMEOUT_S: Final = 5.0
 _COORDINATOR_TIMEOUT_S: Final = 8.0
 """Short, because the page polls again, and another broker soon replaces a coordinator that does not respond."""
+_HEADROOM_RETRY_S: Final = 15.0
 _MAX_CACHED_COUNTS: Final = 20_000
 _COUNT_CACHE_S: Final = 300.0
 """Compaction changes a count without changing the offsets, so counts expire."""
@@ -75,6 +78,7 @@ class Queries:
         self._counts: dict[tuple[Partition, range], int] = {}
         """The cached number of records in a range of a partition. The whole cache expires at once."""
         self._counts_expire_at = 0.0
+        self._headroom_retry_at = 0.0
         self._latest_topics: Mapping[str, TopicMetadata] = {}
         """The topics as of the last overview."""
         self._progress = ObservedProgress()
@@ -158,6 +162,17 @@ class Queries:
         is_restricted = not metadata.topics and not is_permitted_on_cluster(admin, "CREATE")
         server = (target.server or "").partition(",")[0]
         return summarize_cluster(metadata, server, time.time_ns() // 1_000_000, is_restricted=is_restricted)
+
+    def headroom(self, broker_ids: Sequence[int]) -> dict[int, Headroom]:
+        """Return the brokers' load. If no broker reports it, as in Apache Kafka, the next calls send no requests."""
+        if time.monotonic() < self._headroom_retry_at:
+            return {}
+        _, admin = self.connect()
+        assert self._protocol is not None, "connected"
+        by_broker = read_headroom(admin, self._protocol, broker_ids)
+        if not by_broker:
+            self._headroom_retry_at = time.monotonic() + _HEADROOM_RETRY_S
+        return by_broker
 
     def topic(self, name: str) -> TopicDetails:
         """Return a topic's partitions and settings."""

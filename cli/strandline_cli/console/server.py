@@ -256,7 +256,13 @@ class ConsoleServer:
         overview = await self._query_workers.run(lambda: overview_json(self._queries.overview()))
         if self._objects is not None:
             overview["cluster"] = self._objects.cluster
-        return await self._status.extend_overview(overview)
+        overview = await self._status.extend_overview(overview)
+        if overview["status"] != "available":
+            brokers = {broker["id"]: broker for broker in overview["brokers"]}
+            headroom = await self._query_workers.run(lambda: self._queries.headroom(list(brokers)))
+            for broker_id, values in headroom.items():
+                brokers[broker_id].update(values.to_json())
+        return overview
 
     async def _topic(self, request: web.Request) -> dict[str, Any]:
         topic = await self._query_workers.run(

@@ -12,6 +12,7 @@ from typing import Any
 from strandline_cli.output import plural
 from strandline_cli.store.layout import INTERNAL_LISTENER
 from strandline_cluster import transitions
+from strandline_cluster.headroom import Headroom
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
     LABEL_CREATED_BY,
@@ -42,6 +43,7 @@ from strandline_operator.controller.status.bucket_conditions import (
 from strandline_operator.controller.status.health import describe
 
 BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
+HEADROOM_COLUMNS = ("BUSY", "SYNC")
 PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")
 # The REASON column of a topic that is still served although its Topic object was deleted.
 RETAINED = "its Topic object is gone; apply it again to manage it"
@@ -197,6 +199,14 @@ def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: boo
     ]
     http = f"{lease.http.host}:{lease.http.port}" if lease.http else ""
     return (str(lease.broker_id), state, next(iter(addresses), ""), http, lease.rack or "", str(leads))
+
+
+def headroom_cells(headroom: Headroom) -> Row:
+    """Return the cells of `HEADROOM_COLUMNS`, with `-` for an unknown value."""
+    return (
+        "-" if headroom.busy_share is None else f"{headroom.busy_share:.0%}",
+        "-" if headroom.sync_ms is None else f"{headroom.sync_ms:.1f}ms",
+    )
 
 
 def _broker_state(lease: BrokerLease, *, supervised: bool, process: bool) -> str:
@@ -355,6 +365,18 @@ def partition_count(slices: Iterable[PartitionSet]) -> int:
     """Count the partitions of the visible topics, except internal topics. The Cluster's status lags behind this count."""
     visible = (slice_ for slice_ in slices if not slice_.deleting)
     return sum(len(slice_.partitions) for slice_ in visible if slice_.topic_name not in INTERNAL_TOPICS)
+
+
+def internal_partition_count(slices: Iterable[PartitionSet]) -> int:
+    """Count the partitions of internal topics, such as `__consumer_offsets`."""
+    visible = (slice_ for slice_ in slices if not slice_.deleting)
+    return sum(len(slice_.partitions) for slice_ in visible if slice_.topic_name in INTERNAL_TOPICS)
+
+
+def partitions_text(count: int, internal_count: int) -> str:
+    """Name both numbers of partitions, because the brokers' column LEADS includes the internal ones."""
+    text = plural(count, "partition")
+    return f"{text}, {plural(internal_count, 'internal partition')}" if internal_count else text
 
 
 def leads(slices: Iterable[PartitionSet]) -> dict[int, int]:

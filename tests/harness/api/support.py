@@ -30,6 +30,7 @@ from strandline_broker.replica.partition import Marker
 from strandline_broker.replica.remote import OffsetAt
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
+from strandline_cluster.headroom import Headroom
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -184,6 +185,9 @@ class FakeBroker:
             raise self.producer_id_error
         self.next_producer_id += 1
         return self.next_producer_id
+
+    def headroom(self) -> Headroom:
+        return Headroom(0.25, None)
 
     async def call(
         self, key: ApiKey, version: int, body: Mapping[str, Any], connection: FakeConnection | None = None

@@ -24,6 +24,7 @@ from strandline_broker.server.replication import Throttles, make_copying
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.shard import TransactionShard
 from strandline_cluster.cache import ClusterCache
+from strandline_cluster.headroom import Headroom
 from strandline_cluster.model import (
     ReplicaRef,
 )
@@ -100,6 +101,7 @@ def fake_broker(*partitions: Any) -> Any:
         flusher=SimpleNamespace(groups=9, journal_groups=4, journaled_syncs=7),
         loop_delay=LoopDelay(),
         loop_time=lambda: LoopTime(10.0, 2.5),
+        headroom=lambda: Headroom(0.25, None),
         slowness=SimpleNamespace(sync_durations=Durations(), peer_delays_s=lambda: {"1": 0.25}),
         file_worker=SimpleNamespace(pending=0),
         logs=SimpleNamespace(

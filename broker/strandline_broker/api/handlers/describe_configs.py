@@ -6,6 +6,7 @@ dynamic if a Kafka client did. A group's setting is reported as static if a brok
 KAFKA-20289. Loggers return INVALID_REQUEST, and client metrics return an empty result.
 A request for a group may name keys `strandline.dropped.TOPIC-PARTITION`. The partition's leader then reports how many
 records the share group has dropped since that broker started.
+A request for a broker may name `strandline.busy.share` and `strandline.sync.ms`, which report its recent load.
 
 A request that names only the key `strandline.lost`, or only `strandline.share.lost`, returns the records that the groups
 have not processed (`api.group_counts`). Like committed offsets, these need Describe on the group and the topic.
@@ -193,6 +194,8 @@ class _Describer:
             configs = [row for row in rows if not keys or row["name"] in keys]
             if kind == ResourceType.GROUP:
                 configs += map(self._entry_row, self._dropped_entries(name, sorted(keys)))
+            if kind == ResourceType.BROKER and name and keys:
+                configs += map(self._entry_row, self._headroom_entries(keys))
         except KafkaError as error:
             return _error_row(resource, error)
         return _result_row(resource, configs)
@@ -243,6 +246,14 @@ class _Describer:
             count = self._broker.dropped_records(group_id, topic, index)
             if count is not None:
                 yield _count_entry(key, count)
+
+    def _headroom_entries(self, keys: Collection[str]) -> Iterable[ConfigEntry]:
+        """Yield only the measurements that the request names, so that tools which compare settings never see them."""
+        for key, value in self._broker.headroom().to_configs().items():
+            if key in keys:
+                yield ConfigEntry(
+                    key, value, ConfigType.DOUBLE, "", ConfigSource.UNKNOWN, read_only=True, synonyms=()
+                )
 
     def _resource_rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
         if resource_type == ResourceType.TOPIC:

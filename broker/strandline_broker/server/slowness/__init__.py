@@ -2,4 +2,5 @@
 
 `vitals` measures this broker, and `probes` fetches the measurements of the others. `peers` decides which of those are slow,
 and `acknowledgements` decides whether writes are slow. `roles` helps slow brokers to change roles. `watch` runs them all.
+It also drives `headroom_meter`, whose averages are only for display.
 """

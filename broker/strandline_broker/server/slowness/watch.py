@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.net.metrics import Durations
 from strandline_broker.replica.write_waits import SLOW_WRITE_S
 from strandline_broker.server.slowness.acknowledgements import WINDOW_S, AcknowledgementReport, WriteCounter
+from strandline_broker.server.slowness.headroom_meter import HeadroomMeter
 from strandline_broker.server.slowness.peers import PeerHistory, Recent, judge
 from strandline_broker.server.slowness.probes import Prober, decode_sender, encode_response
 from strandline_broker.server.slowness.roles import SlowRoles
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.loop_time import LoopTime
     from strandline_broker.server.loop_delay import LoopDelay
     from strandline_broker.server.slowness.vitals import VolumeTimer, WorkMeter
     from strandline_broker.wire.apis import RequestHeader
@@ -56,6 +58,7 @@ class SlownessWatch:
         clock: Clock,
         flusher: Flusher,
         loop_delay: LoopDelay,
+        loop_time: Callable[[], LoopTime],
         meter: WorkMeter,
         timer: VolumeTimer,
         may_time_volume: Callable[[], bool],
@@ -75,6 +78,7 @@ class SlownessWatch:
         self._loop = asyncio.get_running_loop()
         self.sync_durations = Durations()
         flusher.on_duration = self.sync_durations.add
+        self.headroom = HeadroomMeter(loop_time, self.sync_durations)
         self._own_volume = Recent()
         self._loop_delays_s = deque([0.0], maxlen=RECENT_TICKS)
         self._next_tick_at = float("inf")
@@ -157,6 +161,7 @@ class SlownessWatch:
         if delay_s > SLOW_WRITE_S:
             self._blocked_s += delay_s
         self._meter.tick(now)
+        self.headroom.tick()
         has_slow_sync = self._flusher.take_longest_sync_s() > _DOUBTFUL_SYNC_S
         has_slow_peer = any(prober.history.vitals.volume_s > SLOW_S for prober in self._probers.values())
         if self._may_time_volume():
