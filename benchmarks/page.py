@@ -55,6 +55,7 @@ For `benchmarks.run`, `--only` selects an experiment, and `--system` a column. `
 | `python -m benchmarks.side_by_side` | both forms and Kafka at the same time; needs the same as `make bench-kafka` |
 | `python -m benchmarks.run --suite disturbances` | the disturbances; needs Java, root, FUSE, loop devices and Linux 6.2 |
 | `make bench-cloud` | cloud volumes; needs Java, root, FUSE and loop devices |
+| `python -m benchmarks.perf_command` | `strandline perf` beside Java clients; needs Java and Maven |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.export` | `strandline.read` and a confluent-kafka loop, and the memory of exports |
 | `python -m benchmarks.table` | an Iceberg table's writer against `strandline export`, and the cost of its commits |

@@ -43,6 +43,7 @@ COMMANDS = {
     "delete": ("objects", "Delete topics, groups, Users or other objects."),
     "undelete": ("words", ""),
     "status": ("inspect", "Show the health of the cluster."),
+    "perf": ("perf", "Measure latency under a load, or find the highest rate."),
     "scale": ("scaling", "Change the number of brokers."),
     "rebalance": ("scaling", "Preview or run a rebalance of partitions across brokers."),
     "cordon": ("scaling", "Stop assigning new partitions to brokers."),

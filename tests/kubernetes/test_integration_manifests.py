@@ -1,4 +1,4 @@
-"""An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect, Karapace and Iceberg tables."""
+"""An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect, Karapace, Iceberg tables and sizing."""
 
 from __future__ import annotations
 
@@ -26,9 +26,19 @@ def objects_of(tool: str) -> list[dict]:
 def test_the_manifests_are_valid_and_their_pods_are_restricted(kubeconfig, namespace, tool):
     objects = objects_of(tool)
     assert {"Deployment", "User"} <= {obj["kind"] for obj in objects}
-    # Pod Security admission rejects only Pods, not the Deployments that create them.
-    for template in [obj["spec"]["template"] for obj in objects if obj["kind"] == "Deployment"]:
-        objects.append({**template, "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}})
+    check_admission(kubeconfig, namespace, objects)
+
+
+def test_the_job_of_the_sizing_guide_is_valid_and_restricted(kubeconfig, namespace):
+    check_admission(kubeconfig, namespace, [yaml.safe_load((ROOT / "manifests/perf-job.yaml").read_text())])
+
+
+def check_admission(kubeconfig: str, namespace: str, objects: list[dict]) -> None:
+    # Pod Security admission rejects only Pods, not the workloads that create them.
+    templates = [obj["spec"]["template"] for obj in objects if obj["kind"] in ("Deployment", "Job")]
+    pods = [
+        {**template, "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}} for template in templates
+    ]
 
     async def scenario():
         api = open_api(kubeconfig)
@@ -38,7 +48,7 @@ def test_the_manifests_are_valid_and_their_pods_are_restricted(kubeconfig, names
             path = f"/api/v1/namespaces/{namespace}"
             await api.request("PATCH", path, body=orjson.dumps(labels), content_type=MERGE_PATCH)
             await api.request("POST", f"{path}/serviceaccounts", body=orjson.dumps(account))
-            for obj in objects:
+            for obj in (*objects, *pods):
                 if obj["kind"] == "Pod":
                     obj["spec"] = {**obj["spec"], "serviceAccountName": "pod"}
                 group = "api/v1" if obj["apiVersion"] == "v1" else f"apis/{obj['apiVersion']}"

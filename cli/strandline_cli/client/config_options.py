@@ -99,6 +99,13 @@ def incremental_changes(wanted: Mapping[str, str | None]) -> list[ConfigEntry]:
     return entries
 
 
+def abbreviate_time_units(text: str) -> str:
+    """Shorten the name of each time unit to its first letter, so that `7 days` becomes `7 d`."""
+    return re.sub(
+        r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
+    )
+
+
 def _in_base_unit(key: str, text: str) -> str:
     """Convert a value such as `7 days` or `1GiB` to the number that every cluster accepts. Other text is unchanged."""
     from strandline_cluster.topic_config import Unit, parse_whole_number
@@ -106,11 +113,7 @@ def _in_base_unit(key: str, text: str) -> str:
     unit = Unit.of(key)
     if unit is Unit.NOTHING:
         return text
-    # Shorten the name of a time unit to its first letter: `7 days` becomes `7 d`.
-    abbreviated = re.sub(
-        r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
-    )
     try:
-        return str(parse_whole_number(abbreviated, unit))
+        return str(parse_whole_number(abbreviate_time_units(text), unit))
     except ValueError:
         return text  # The broker's error names the valid forms.

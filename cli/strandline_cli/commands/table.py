@@ -16,18 +16,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-import signal
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from types import FrameType
-from typing import Final
 
 import click
 
 from strandline_cli.client.connection import Target
 from strandline_cli.client.options import cluster_options, target_of
 from strandline_cli.commands.manifest_file import read_manifest
+from strandline_cli.commands.stop_signals import stop_on_signals
 from strandline_cli.commands.table_resource import serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
@@ -39,7 +37,6 @@ from strandline_cli.table.extra import require_iceberg
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableSpecError, TableStatus
 
 logger = logging.getLogger("strandline_cli.table")
-_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 @click.group(cls=Commands)
@@ -97,7 +94,8 @@ def run(
         schema_registry_properties,
     )
     stop = threading.Event()
-    with _log_to_stderr(logging.WARNING if once else logging.INFO), _stop_on_signals(stop):
+    # A first signal causes a last commit. A second one is safe too, because the next run continues after the last commit.
+    with _log_to_stderr(logging.WARNING if once else logging.INFO), stop_on_signals(stop):
         # The callback would receive each intermediate status. This command needs only the log and the final status.
         status = write_table(spec, identity, access, stop, lambda _: None, once=once)
     if once:
@@ -150,27 +148,3 @@ def _log_to_stderr(level: int) -> Iterator[None]:
         yield
     finally:
         logger.removeHandler(handler)
-
-
-@contextlib.contextmanager
-def _stop_on_signals(stop: threading.Event) -> Iterator[None]:
-    """Set `stop` on SIGINT or SIGTERM while the block runs, so that the writer makes a last commit and returns.
-
-    A second signal of the same kind ends the process at once. That is safe too, because the next run continues after
-    the last commit.
-    """
-
-    def handle(number: int, _frame: FrameType | None) -> None:
-        signal.signal(number, signal.SIG_DFL)
-        # A signal handler runs in the main thread, which may be holding the event's lock at this moment. Setting the
-        # event here could then deadlock, so another thread sets it.
-        threading.Thread(target=stop.set, name="table-stop").start()
-
-    # Python allows only the main thread to install signal handlers.
-    numbers = _STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()
-    previous_handlers = {number: signal.signal(number, handle) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in previous_handlers.items():
-            signal.signal(number, handler)

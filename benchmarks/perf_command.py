@@ -1,0 +1,121 @@
+"""Checks the latencies of `strandline perf` against Java clients: `python -m benchmarks.perf_command`.
+
+Both send the same rate to the same broker at the same time, each to a topic of its own. Needs Java and Maven.
+
+Both clients have `linger.ms=5`, but apply it differently. When one batch is ready, Java also sends the batches of all
+other partitions of that broker, whereas librdkafka lets each batch wait for itself. The case with one partition removes
+that difference. In the first case, the broker is paused with SIGSTOP.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.experiment import Values
+from benchmarks.java_clients import Services, Shape, services
+from benchmarks.load import LoadError
+from benchmarks.systems import Broker, Kafka, Strandline, run_to_end, strandline_executable
+
+_RECORD_BYTES = 500
+
+
+class Case(NamedTuple):
+    """The topic of both clients, and the broker's pause in the middle of the load."""
+
+    partitions: int
+    pause_s: float = 0
+
+
+CASES = (Case(6, pause_s=2), Case(6), Case(1))
+
+
+def compare(broker: Broker, java: Services, case: Case, rate: int, seconds: int) -> tuple[Values, Values]:
+    """Run both loads at once, and return the latencies of `perf` and those of Java. Raises LoadError."""
+    command = [
+        *(strandline_executable(), "perf", f"--server={broker.bootstrap}", "--output=json", "--p99=30s"),
+        *(f"--rate={rate}", f"--duration={seconds}"),
+        *(f"--partitions={case.partitions}", f"--record-size={_RECORD_BYTES}"),
+    ]
+    with (
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        _await_progress(process)
+        # Java ends a second early, so that it does not measure the deletion of the other topic.
+        java_latencies = thread.submit(java.send, rate * (seconds - 1), rate)
+        if case.pause_s:
+            time.sleep((seconds - case.pause_s) / 2)
+            _pause(broker.broker_pids()[0], case.pause_s)
+        output, errors = process.communicate()
+    if process.returncode:
+        raise LoadError(f"strandline perf failed: {errors}")
+    (trial,) = json.loads(output)["trials"]
+    return {f"{name}_ms": value for name, value in trial["latencyMs"].items()}, java_latencies.result()
+
+
+def _await_progress(process: subprocess.Popen[str]) -> None:
+    assert process.stderr is not None
+    line = ""
+    for line in process.stderr:
+        if "records/s:" in line:
+            return
+    raise LoadError(f"strandline perf did not start: {line}")
+
+
+def _pause(pid: int, seconds: float) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        time.sleep(seconds)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def run_cases(broker: Broker, rate: int, seconds: int) -> None:
+    """Print a row for each case."""
+    for index, case in enumerate(CASES):
+        topic = f"java-{index}"
+        options = (f"--partitions={case.partitions}", f"--server={broker.bootstrap}")
+        run_to_end([strandline_executable(), "topics", "create", topic, *options])
+        shape = Shape(case.partitions, producers=1, groups=1, members=1, value_bytes=_RECORD_BYTES)
+        with services(broker.bootstrap, topic, shape) as java:
+            java.send(rate * seconds, 2 * rate)  # lets the JVMs compile their hot code
+            own, reference = compare(broker, java, case, rate, seconds)
+        cells = [
+            f"{own[name]:.1f} / {reference[name]:.1f} ({own[name] / reference[name] - 1:+.0%})"
+            for name in ("p50_ms", "p99_ms")
+        ]
+        print(
+            f"| {broker.label} | {case.partitions} | {case.pause_s:g} s | {' | '.join(cells)} |", flush=True
+        )
+
+
+def main() -> None:
+    """Print the comparison as a Markdown table."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rate", type=int, default=500, help="records per second of each client")
+    parser.add_argument("--seconds", type=int, default=15, help="duration of each case")
+    arguments = parser.parse_args()
+    print("| broker | partitions | pause | p50 in ms, `perf` / Java | p99 in ms, `perf` / Java |")
+    print("|---|---|---|---|---|")
+    for kind in (Strandline, Kafka):
+        with tempfile.TemporaryDirectory() as directory:
+            broker = kind(Path(directory), config={"group.initial.rebalance.delay.ms": "0"})
+            try:
+                broker.prepare()
+                broker.start()
+                run_cases(broker, arguments.rate, arguments.seconds)
+            finally:
+                broker.discard()
+
+
+if __name__ == "__main__":
+    main()
