@@ -59,6 +59,7 @@ from strandline_broker.tiering.divergence import has_reused_offsets, last_common
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_broker.tiering.merging.merger import BucketMerger
+from strandline_broker.tiering.merging.salvage import Salvage
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
@@ -291,7 +292,7 @@ class Archiver:
         self.failures = 0
         """Number of failed effects, for metrics."""
         self.problems = problems if problems is not None else Problems(clock.now_ms)
-        self.repair = BucketRepair(self)
+        self.repair = BucketRepair(self, Salvage(self, merges))
         self._scrub = BucketScrub(self, self.repair)
         self._merger = BucketMerger(self, self._scrub, merges, rng)
         self.has_scrubbed = False
@@ -754,7 +755,7 @@ class Archiver:
             event = await self._scrub.examine(manifest, event)
             # The protocol deletes the listed objects that no manifest references. Hide those that the other cluster of a
             # takeover may have written, so that they are kept.
-            own_names = tuple(name for name in event.names if not self._precedes_takeover(name.leader_epoch))
+            own_names = tuple(name for name in event.names if not self.precedes_takeover(name.leader_epoch))
             event = replace(event, names=own_names)
             self.has_scrubbed |= bool(own_names)
         if isinstance(event, Stored):
@@ -955,11 +956,11 @@ class Archiver:
         name = self.state.loading
         if self.state.mismatch is not Mismatch.DIVERGED or name is None:
             return ""
-        if self._precedes_takeover(name.leader_epoch):
+        if self.precedes_takeover(name.leader_epoch):
             return ""  # a takeover has already permitted the replacement
         return f"log-{zlib.crc32(self.keys.key(name).encode()):08x}"
 
-    def _precedes_takeover(self, epoch: int) -> bool:
+    def precedes_takeover(self, epoch: int) -> bool:
         """Whether the other cluster of an accepted takeover may have written in this epoch. Scrubs keep its objects."""
         takeover_epoch = self._ownership.takeover_epoch
         return epoch < takeover_epoch and takeover_epoch <= self.leader_epoch
@@ -1022,7 +1023,7 @@ class Archiver:
         if not is_shorter and has_reused_offsets(log, manifest):
             return True
         is_suspect = (
-            is_shorter or self._distrusts_epochs or self._precedes_takeover(manifest.name.leader_epoch)
+            is_shorter or self._distrusts_epochs or self.precedes_takeover(manifest.name.leader_epoch)
         )
         if not is_suspect:
             return False
@@ -1043,7 +1044,7 @@ class Archiver:
         if manifest.log_start <= log_start or self.state.recovering or not self._may_write:
             return False
         await self._ownership.admit_write(recheck=True)  # the cluster may not have noticed the clone yet
-        if not (self._ownership.was_displaced and self._precedes_takeover(manifest.name.leader_epoch)):
+        if not (self._ownership.was_displaced and self.precedes_takeover(manifest.name.leader_epoch)):
             return False
         offloaded = await load_offloaded(self.uploader.store, self.keys, self.partition.log, log_start)
         return offloaded is not None and offloaded.log_start < manifest.log_start

@@ -69,6 +69,10 @@ class ArchiverInterface(Protocol):
         """The leader epochs of the local log."""
         ...
 
+    def precedes_takeover(self, epoch: int) -> bool:
+        """Whether the other cluster of an accepted takeover may have written in this epoch."""
+        ...
+
     def handle(self, event: Event) -> None:
         """Deliver an event to the tiering protocol, and start the work that the protocol requests in response."""
         ...

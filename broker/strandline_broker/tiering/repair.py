@@ -4,6 +4,7 @@ A bucket can lose or damage an object after it has accepted it, while replicas m
 volumes. Each archiver has a `BucketRepair`, to which `BucketScrub` passes the unusable objects that it finds:
 
     found ──▶ every replica keeps the records ──┬── the leader has them ─────▶ uploaded under a new key and manifest
+                                                ├── a merged object has them ──▶ copied from there (`merging.salvage`)
                                                 ├── an in-sync follower has them ──▶ that follower becomes the leader
                                                 └── no replica has them ─────▶ reported as lost
 
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
+    from strandline_broker.tiering.merging.salvage import Salvage
     from strandline_tiered.formats.keys import Name
     from strandline_tiered.formats.manifest import Manifest, Part
     from strandline_tiered.protocol.messages import Event, MetadataLost, PutManifest, Repair
@@ -88,7 +90,8 @@ def obsolete_names(old_objects: Collection[Part], new_entries: Collection[Entry]
 class BucketRepair:
     """The known damage of one archiver's partition, and the work to repair it."""
 
-    def __init__(self, archiver: ArchiverInterface) -> None:
+    def __init__(self, archiver: ArchiverInterface, salvage: Salvage) -> None:
+        self._salvage = salvage
         self._archiver = archiver
         self._partition = archiver.partition
         self._keys = archiver.keys
@@ -196,14 +199,16 @@ class BucketRepair:
     async def _review(self) -> None:
         archiver = self._archiver
         try:
-            # Repeat the comparison if another manifest was published while a page was read.
+            # Repeat the comparison if another manifest was published, or more damage was found, while the bucket was read.
             manifest = None
-            while manifest is not archiver.state.published:
+            while manifest is not archiver.state.published or self._awaits_search():
                 manifest = archiver.state.published
                 assert manifest is not None, "damage is found in a loaded manifest"
                 await self._drop_replaced(manifest)
+                if self._awaits_search():
+                    await self._salvage.search(self._missing_parts())
         except (ObjectStoreError, FormatError) as error:
-            logger.info("%r: cannot read a page to follow a repair: %s", self._partition, error)
+            logger.info("%r: cannot read the bucket for a repair: %s", self._partition, error)
         finally:
             self._is_reviewing = False
             self._review_at = archiver.clock.monotonic() + REVIEW_INTERVAL_S
@@ -212,6 +217,12 @@ class BucketRepair:
             return
         self._publish_guarded_ranges()
         self._take_next_step()
+
+    def _missing_parts(self) -> list[Part]:
+        return [damage.part for damage in self.damage.values() if not damage.problem]
+
+    def _awaits_search(self) -> bool:
+        return any(self._salvage.awaits_search(part) for part in self._missing_parts())
 
     async def _drop_replaced(self, manifest: Manifest) -> None:
         """Forget the damaged objects that the manifest no longer references. Raises ObjectStoreError, FormatError.
@@ -259,6 +270,8 @@ class BucketRepair:
         lost: list[Loss] = []
         for damage in self._damage_by_offset():
             part = damage.part
+            if not damage.problem and self._salvage.awaits_search(part):
+                continue  # the search has failed, and the next review repeats it
             start = max(part.start_offset, log_start)
             repairable_from = self._repairable_from(damage, start)
             follower_id, follower_start = self._best_follower(part.end_offset)
@@ -300,6 +313,8 @@ class BucketRepair:
         if isinstance(part, PageRef):
             # A page is replaced as a whole, either from its segment objects or from the local log.
             return start if damage.is_rebuildable or local_start <= start else part.end_offset
+        if self._salvage.source_of(part) is not None:
+            return start
         return min(max(start, local_start), part.end_offset)
 
     def _in_sync_followers(self) -> list[int]:
@@ -342,7 +357,8 @@ class BucketRepair:
             return
         part = state.draft.find(max(damage.part.start_offset, state.draft.log_start))
         if part is not None and part.name == damage.listed_in:
-            archiver.handle(RepairDue((part,)))
+            inputs = self._salvage.inputs_around(part, state.draft.parts) if isinstance(part, Entry) else ()
+            archiver.handle(RepairDue(inputs or (part,)))
 
     # -- reports -------------------------------------------------------------------------------------------------------
 
@@ -397,16 +413,17 @@ class BucketRepair:
     # -- uploads -------------------------------------------------------------------------------------------------------
 
     async def execute(self, effect: Repair) -> tuple[Event, Exception | None]:
-        """Store the replacements of a part's unusable objects. Return the resulting event, and the error if it failed."""
-        (part,) = effect.parts
+        """Store the replacements of the parts' unusable objects. Return the resulting event, and the error if it failed."""
+        part = effect.parts[0]
         # `replacements` go into the manifest. `old_objects` and `new_entries` determine which objects become garbage.
         replacements: tuple[Part, ...]
         old_objects: tuple[Part, ...]
         try:
             if isinstance(part, Entry):
-                new_entries = await self._replace_entry(part)
+                old_entries = tuple(entry for entry in effect.parts if isinstance(entry, Entry))
+                new_entries = await self._replace_damaged(old_entries)
                 replacements = new_entries
-                old_objects = (part,)
+                old_objects = old_entries
             else:
                 old_entries, new_entries = await self._old_and_new_entries(part)
                 uploader, epoch = self._archiver.uploader, self._archiver.leader_epoch
@@ -423,13 +440,7 @@ class BucketRepair:
         if damage is None:
             # The page itself is intact, so only its damaged entries are replaced.
             old_entries = await self._archiver.reader.page(page.key(self._keys), page)
-            new_entries: list[Entry] = []
-            for entry in old_entries:
-                if entry.name in self.damage:
-                    new_entries.extend(await self._replace_entry(entry))
-                else:
-                    new_entries.append(entry)
-            return old_entries, tuple(new_entries)
+            return old_entries, await self._replace_damaged(old_entries)
         if damage.is_rebuildable:
             rebuilt = await self._rebuild_entries(page)
             if rebuilt:
@@ -441,18 +452,47 @@ class BucketRepair:
     async def _rebuild_entries(self, page: PageRef) -> tuple[Entry, ...]:
         """Return the entries of an unreadable page from the segment objects, or none if those are insufficient."""
         state, log = self._archiver.state, self._partition.log
-        records = range(page.start_offset, page.end_offset)
+        assert state.draft is not None
+        # If the page comes from an older manifest, retention may have deleted its first objects.
+        start = (
+            page.start_offset
+            if log.compaction.superseded_below
+            else max(page.start_offset, state.draft.log_start)
+        )
+        records = range(start, page.end_offset)
         dropped = {*state.condemned, *state.deleting, *(item.name for item in state.garbage)}
         store, epochs = self._archiver.uploader.store, self._archiver.local_epochs
         entries = await find_entries(store, self._keys, records, epochs, dropped)
-        if not entries or entries[-1].end_offset != page.end_offset:
-            return ()
+        found_end = entries[-1].end_offset if entries else start
+        if found_end != page.end_offset:
+            # A merged object may reach beyond the page.
+            source = self._salvage.source_of(page, found_end)
+            if source is None:
+                return ()
+            entries = (*entries, await self._salvage.copy(source, found_end, page.end_offset))
         # A compacted log may have been uploaded several times, so different sets of objects can cover the same offsets.
         # The manifest has the total size of the page's objects, which shows whether these are the right ones.
         has_same_size = sum(entry.object_bytes for entry in entries) == page.object_bytes
         if log.compaction.superseded_below and not has_same_size:
             return ()
         return entries
+
+    async def _replace_damaged(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Return adjacent entries after the damaged ones are replaced, from a merged object or the local log."""
+        result = list(entries)
+        for entry in entries:
+            if entry.name not in self.damage or entry not in result:
+                continue
+            old: tuple[Entry, ...]
+            source = self._salvage.source_of(entry)
+            if source is None:
+                old, new = (entry,), await self._replace_entry(entry)
+            else:
+                old = self._salvage.inputs_around(entry, result)
+                new = (await self._salvage.copy(source, old[0].start_offset, old[-1].end_offset),)
+            first = result.index(old[0])
+            result[first : first + len(old)] = new
+        return tuple(result)
 
     async def _replace_entry(self, entry: Entry) -> tuple[Entry, ...]:
         """Return the entries that replace one. The old object keeps the records that the leader lacks."""

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
-    from strandline_broker.tiering.repair import BucketRepair
+    from strandline_broker.tiering.repair import BucketRepair, Damage
     from strandline_tiered.formats.keys import Name
     from strandline_tiered.formats.manifest import Manifest, Part
 
@@ -161,7 +161,7 @@ class BucketScrub:
                 if isinstance(part, PageRef):
                     pages[part.name] = await self._read_page(part)
             is_intact = await self._check_metadata(manifest, present)
-            await self._report_findings(manifest, present, pages)
+            unusable = await self._report_findings(manifest, present, pages)
         except ObjectStoreError as error:
             logger.warning("%r: the scrub cannot read the bucket: %s", archiver.partition, error)
             return Listed(listed.effect, ())
@@ -169,18 +169,20 @@ class BucketScrub:
         readable = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
         # The protocol knows only the manifest's own parts, so it must be told which objects the pages reference.
         paged = frozenset(readable).union(entry.name for entries in readable.values() for entry in entries)
-        names = self._without_possible_copies(listed.names) if is_intact else ()
+        names = self._without_possible_copies(listed.names, unusable) if is_intact else ()
         return Listed(listed.effect, names, paged)
 
-    def _without_possible_copies(self, names: tuple[Name, ...]) -> tuple[Name, ...]:
+    def _without_possible_copies(
+        self, names: tuple[Name, ...], unusable: list[_Unusable]
+    ) -> tuple[Name, ...]:
         """Hide the segments that may hold the records of missing objects, so that they are not deleted.
 
         If the newest manifest has vanished, this leader may have loaded an older one that lists the deleted inputs of
         a merge. The merged object is then unreferenced, although it is the only copy.
         """
-        missing_ends = [
-            damage.part.end_offset for damage in self._repair.damage.values() if damage.problem == _MISSING
-        ]
+        # The repair does not learn of an object whose entry has moved into or out of a page during the scrub.
+        findings: list[Damage | _Unusable] = [*self._repair.damage.values(), *unusable]
+        missing_ends = [finding.part.end_offset for finding in findings if finding.problem == _MISSING]
         kept_below = max(missing_ends, default=0)
         return tuple(
             name for name in names if not isinstance(name, SegmentName) or name.base_offset >= kept_below
@@ -216,8 +218,8 @@ class BucketScrub:
 
     async def _report_findings(
         self, manifest: Manifest, present: frozenset[Name], pages: dict[Name, tuple[Entry, ...] | str]
-    ) -> None:
-        """Report the unusable objects of a manifest, and forget those that were put back. Raises ObjectStoreError."""
+    ) -> list[_Unusable]:
+        """Report and return a manifest's unusable objects, and forget those that were put back. Raises ObjectStoreError."""
         repair = self._repair
         unusable: list[_Unusable] = []
         usable: list[Name] = []
@@ -239,6 +241,7 @@ class BucketScrub:
                         usable.append(entry.name)
         repair.forget(usable)
         await self._pass_to_repair(unusable)
+        return unusable
 
     async def _pass_to_repair(self, unusable: list[_Unusable]) -> None:
         """Pass objects to the repair, unless their deletion was legitimate. Raises ObjectStoreError."""

@@ -354,6 +354,11 @@ class EntriesRemoved:
 
 
 @dataclass(frozen=True, slots=True)
+class PageRemoved:
+    """Removes the first part, which is a page that ends at or below the log start."""
+
+
+@dataclass(frozen=True, slots=True)
 class Spilled:
     """A page was stored. Its reference replaces the `page.count` entries that it contains."""
 
@@ -383,6 +388,7 @@ Event: TypeAlias = (
     | PolicyChanged
     | LogStartRaised
     | EntriesRemoved
+    | PageRemoved
     | Spilled
     | Unspilled
     | Stamped
@@ -409,6 +415,10 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
         case EntriesRemoved():
             rest = manifest.parts[len(removable(manifest)) :]
             return replace(manifest, parts=rest, epochs=without_before(manifest.epochs, manifest.log_start))
+        case PageRemoved():
+            if manifest.parts[0].end_offset > manifest.log_start:
+                raise ValueError(f"{manifest.parts[0].name} has retained records")
+            return replace(manifest, parts=manifest.parts[1:])
         case Spilled(page):
             first = _position_of(manifest, page.start_offset)
             after = first + page.count

@@ -58,6 +58,7 @@ from strandline_tiered.formats.manifest import (
     Manifest,
     Mended,
     PageRef,
+    PageRemoved,
     Part,
     PolicyChanged,
     Replaced,
@@ -458,7 +459,8 @@ def _fits_draft(state: ArchiverState, repair: Repair) -> bool:
     """Whether the result of a repair or merge could enter the draft now."""
     assert state.draft is not None
     # A rewrite must start at a boundary between parts, which a merge could remove.
-    if repair.is_merge and (state.draft.compacted or state.rewrite is not None):
+    joins_parts = repair.is_merge or len(repair.parts) > 1
+    if joins_parts and (state.draft.compacted or state.rewrite is not None):
         return False
     return has_parts(state.draft, repair.parts)
 
@@ -949,8 +951,23 @@ def _begin_unspill(state: ArchiverState) -> Step:
     return replace(state, is_unspilling=True), (ReadPage(first),)
 
 
+def _remove_unreadable_page(state: ArchiverState, context: Context) -> ArchiverState:
+    """Drop the first page if it cannot be read and all its records have expired. A scrub collects the objects.
+
+    Such a page is never repaired, and would keep all later objects from being deleted.
+    """
+    assert state.draft is not None
+    has_read_failed = state.is_unspilling and bool(state.problem)
+    if not has_read_failed or state.draft.parts[0].end_offset > state.draft.log_start:
+        return state
+    draft = apply(state.draft, PageRemoved())
+    state = replace(state, draft=draft, is_dirty=True, is_unspilling=False, problem="")
+    return _remove_expired_entries(state, context)
+
+
 def _plan_pages(state: ArchiverState, context: Context) -> Step:
     """Load the first page if the log start has passed its beginning, and spill a new page if there are enough entries."""
+    state = _remove_unreadable_page(state, context)
     draft = state.draft
     assert draft is not None
     effects: tuple[Effect, ...] = ()

@@ -48,11 +48,7 @@ async def find_entries(
     The result ends early, or is empty, if no usable object contains the next offset. `epochs` is the leader's epoch
     history. The objects in `excluded` are ignored. Raises ObjectStoreError.
     """
-    sizes: dict[SegmentName, int] = {}
-    async for info in store.list(keys.prefix):
-        listed_name = keys.parse(info.key)
-        if isinstance(listed_name, SegmentName) and listed_name not in excluded:
-            sizes[listed_name] = info.size
+    sizes = await list_segments(store, keys, excluded)
     # The objects whose footers are not read yet, by base offset. Even those far below the start are examined. A merged
     # object can begin before any number of its inputs, and must be preferred because their deletion may be in flight.
     unexamined = deque(sorted(sizes))
@@ -69,7 +65,7 @@ async def find_entries(
         # election has replaced the object's records.
         candidates += [
             entry
-            for entry in await _entries_from_footers(store, keys, reached)
+            for entry in await entries_from_footers(store, keys, reached)
             if epoch_at(epochs, entry.end_offset - 1) <= entry.name.leader_epoch
         ]
         candidates = [entry for entry in candidates if cursor < entry.end_offset <= records.stop]
@@ -107,7 +103,19 @@ async def _choose_entry(
     return replace(ranked[0], end_offset=min(ranked[0].end_offset, next_base))
 
 
-async def _entries_from_footers(
+async def list_segments(
+    store: ObjectStore, keys: PartitionKeys, excluded: Collection[Name]
+) -> dict[SegmentName, int]:
+    """Return the size of each segment object of a partition, apart from `excluded`. Raises ObjectStoreError."""
+    sizes: dict[SegmentName, int] = {}
+    async for info in store.list(keys.prefix):
+        listed_name = keys.parse(info.key)
+        if isinstance(listed_name, SegmentName) and listed_name not in excluded:
+            sizes[listed_name] = info.size
+    return sizes
+
+
+async def entries_from_footers(
     store: ObjectStore, keys: PartitionKeys, sizes: dict[SegmentName, int]
 ) -> list[Entry]:
     """Return the entries of the usable objects among `sizes`, in the order of their names."""

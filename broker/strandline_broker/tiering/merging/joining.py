@@ -16,7 +16,7 @@ same results from the new object:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import DecodeError
@@ -28,8 +28,10 @@ from strandline_broker.wire.batch import NO_TIMESTAMP, iter_batches
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import SegmentName
 from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.point_cut import OpenTransaction
 from strandline_tiered.formats.segment_object import SegmentInfo, build, encode_indexes
 from strandline_tiered.reading.segment_check import check_content
+from strandline_tiered.restore.point_objects import producer_snapshot
 from strandline_tiered.stores.object_store import PartsSource, pieces
 
 if TYPE_CHECKING:
@@ -69,13 +71,20 @@ class MergeInput:
         }
 
 
-def parse_input(keys: PartitionKeys, entry: Entry, content: bytes) -> MergeInput | None:
-    """Verify a whole object and return what its entry covers, or None if that cannot be merged. Raises FormatError."""
+def parse_input(
+    keys: PartitionKeys, entry: Entry, content: bytes, *, may_cut: bool = False
+) -> MergeInput | None:
+    """Verify a whole object and return what its entry covers, or None if that cannot be merged. Raises FormatError.
+
+    An entry that ends before its object is accepted only with `may_cut`, because most of its producer state is unknown.
+    """
     tail = check_content(keys, entry, content)
-    if tail.footer.info.end_offset != entry.end_offset:
-        return None  # the producer snapshot belongs to a later offset
+    object_end = tail.footer.info.end_offset
+    is_cut = object_end != entry.end_offset
+    if is_cut and not may_cut:
+        return None
     log = memoryview(content)[: entry.log_bytes]
-    _check_batches(BatchCheck(entry), log)
+    _check_batches(BatchCheck(replace(entry, end_offset=object_end)), log)
     try:
         aborted = tuple(decode_aborted(tail.aborted_transactions))
     except DecodeError as error:
@@ -84,16 +93,16 @@ def parse_input(keys: PartitionKeys, entry: Entry, content: bytes) -> MergeInput
     selected = [
         (position, header)
         for position, header in sharing_gil(iter_batches(log, entry.start_position))
-        if header.last_offset >= entry.start_offset
+        if entry.start_offset <= header.last_offset < entry.end_offset
     ]
     if not selected:
         return None
     first_position, first_header = selected[0]
-    _, last_header = selected[-1]
-    batches = bytes(log[first_position:])
+    last_position, last_header = selected[-1]
+    batches = bytes(log[first_position : last_position + last_header.size])
     named_ms = entry.name.newest_ms
     times_ms = _hidden_times_ms(batches) if named_ms is None else [named_ms]
-    return MergeInput(
+    merge_input = MergeInput(
         entry,
         batches,
         first_header,
@@ -103,6 +112,25 @@ def parse_input(keys: PartitionKeys, entry: Entry, content: bytes) -> MergeInput
         newest_ms=max(0, entry.max_timestamp, *times_ms),
         has_unknown_time=any(time_ms < 0 for time_ms in times_ms),
     )
+    return _without_later_state(merge_input) if is_cut else merge_input
+
+
+def _without_later_state(cut: MergeInput) -> MergeInput:
+    """Remove what describes the records after an entry's end.
+
+    As in `BucketReader.tail_state`, the producer snapshot gets only the open transactions that were aborted later.
+    """
+    end = cut.entry.end_offset
+    open_transactions = [
+        OpenTransaction(producer_id, 0, first_offset)
+        for producer_id, first_offset in sorted(cut.aborted_across(end))
+    ]
+    companions = cut.companions._replace(
+        epochs=tuple(epoch for epoch in cut.companions.epochs if epoch.start_offset < end),
+        producers=producer_snapshot(open_transactions, cut.entry.max_timestamp),
+    )
+    aborted = tuple(transaction for transaction in cut.aborted if transaction.first_offset < end)
+    return replace(cut, aborted=aborted, companions=companions)
 
 
 def _check_batches(check: BatchCheck, log: memoryview) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.tiering.merging.joining import parse_input
@@ -48,23 +49,25 @@ class MergeTransfers:
         self.stored_objects = 0
         self.merged_inputs = 0
 
-    async def read(self, remote: BucketLog, keys: PartitionKeys, entry: Entry) -> MergeInput | None:
-        """Return an entry's content, or None if it cannot be merged. Raises FormatError, ObjectStoreError, RemoteError."""
+    async def read(
+        self, remote: BucketLog, keys: PartitionKeys, entry: Entry, *, may_cut: bool = False
+    ) -> MergeInput | None:
+        """Return an entry's content as `parse_input` does. Raises FormatError, ObjectStoreError, RemoteError."""
         try:
-            merge_input = await self._download(keys, entry)
+            merge_input = await self._download(keys, entry, may_cut=may_cut)
         except FormatError:
             # The response may have been damaged in transit.
-            merge_input = await self._download(keys, entry)
+            merge_input = await self._download(keys, entry, may_cut=may_cut)
         if merge_input is None or not merge_input.has_unknown_time:
             return merge_input
         written_ms = await remote.times.written_ms(remote, entry)
         return replace(merge_input, newest_ms=max(merge_input.newest_ms, written_ms))
 
-    async def _download(self, keys: PartitionKeys, entry: Entry) -> MergeInput | None:
+    async def _download(self, keys: PartitionKeys, entry: Entry, *, may_cut: bool) -> MergeInput | None:
         await self._input_pace.take(1)
         content = await self._get(keys, entry)
         return await asyncio.get_running_loop().run_in_executor(
-            self.executor, parse_input, keys, entry, content
+            self.executor, partial(parse_input, keys, entry, content, may_cut=may_cut)
         )
 
     async def _get(self, keys: PartitionKeys, entry: Entry) -> bytes:

@@ -1,0 +1,153 @@
+"""Gets the records of missing objects back from a merged object that the manifest does not list (design 7.11).
+
+If the newest manifest vanishes during a leader change, the successor may load an older one that lists the deleted inputs
+of a merge. The merged object, the *source*, is then the only copy of their records:
+
+    manifest   | missing | missing | missing | uploaded again |
+    source     |-------------------------------------|
+    copy       |-----------------------------|
+
+The leader stores a copy of the needed records under a new name, instead of listing the source itself. A deletion of the
+source that is still in flight then does no harm, and no two entries name the same object.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from strandline_broker.tiering.merging.joining import MergedObject
+from strandline_broker.tiering.merging.runs import MAX_RUN_BYTES
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import epoch_at
+from strandline_tiered.formats.manifest import Entry, PageRef
+from strandline_tiered.protocol.rebuild import entries_from_footers, list_segments
+from strandline_tiered.stores.object_store import NoSuchObject
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from strandline_broker.tiering.archiver_interface import ArchiverInterface
+    from strandline_broker.tiering.merging.joining import MergeInput
+    from strandline_broker.tiering.merging.transfers import MergeTransfers
+    from strandline_tiered.formats.keys import Name
+    from strandline_tiered.formats.manifest import Manifest, Part
+
+
+class Salvage:
+    """Finds and copies the sources of one archiver, for its `BucketRepair`."""
+
+    def __init__(self, archiver: ArchiverInterface, transfers: MergeTransfers) -> None:
+        self._archiver = archiver
+        self._transfers = transfers
+        # The missing objects of the last search, and the sources that it has found, with the preferred one first.
+        self._searched: set[Name] = set()
+        self._sources: list[Entry] = []
+
+    @property
+    def _draft(self) -> Manifest:
+        assert self._archiver.state.draft is not None
+        return self._archiver.state.draft
+
+    def _first_retained(self, part: Part) -> int:
+        return max(part.start_offset, self._draft.log_start)
+
+    def _applies_to(self, part: Part) -> bool:
+        """Return whether the local log lacks records of a part, and another object may supply them."""
+        log, start = self._archiver.partition.log, self._first_retained(part)
+        # Two objects of a compacted log can have different records for the same offsets.
+        was_compacted = self._draft.compacted or start < log.compaction.superseded_below
+        return start < log.start_offset and not was_compacted
+
+    def awaits_search(self, missing: Part) -> bool:
+        """Return whether it is still unknown if a missing object has a source."""
+        return missing.name not in self._searched and self._applies_to(missing)
+
+    async def search(self, missing: Collection[Part]) -> None:
+        """Find the sources for all missing objects. Raises ObjectStoreError."""
+        archiver, store = self._archiver, self._archiver.uploader.store
+        end = max(part.end_offset for part in missing)
+        referenced = await self._referenced_names(end)
+        unreferenced = await list_segments(store, archiver.keys, referenced)
+        # The other cluster of a takeover may have used the same epochs for other records.
+        sizes = {
+            name: size
+            for name, size in unreferenced.items()
+            if name.base_offset < end and not archiver.precedes_takeover(name.leader_epoch)
+        }
+        entries = await entries_from_footers(store, archiver.keys, sizes)
+        # A source is read into memory. No merge creates a larger one.
+        self._sources = [entry for entry in entries if entry.log_bytes <= MAX_RUN_BYTES]
+        self._sources.sort(key=lambda source: source.end_offset - source.start_offset, reverse=True)
+        self._searched = {part.name for part in missing}
+
+    async def _referenced_names(self, end: int) -> set[Name]:
+        """Return the objects that the draft is known to list below `end`. Raises ObjectStoreError."""
+        archiver = self._archiver
+        names: set[Name] = set()
+        for part in self._draft.parts:
+            names.add(part.name)
+            if isinstance(part, PageRef) and part.start_offset < end:
+                with contextlib.suppress(NoSuchObject, FormatError):  # the scrub reports an unusable page
+                    entries = await archiver.reader.page(part.key(archiver.keys), part)
+                    names.update(entry.name for entry in entries)
+        return names
+
+    def source_of(self, missing: Part, start: int = 0) -> Entry | None:
+        """Return a source that has all of a missing object's retained records from `start` on, or None."""
+        if missing.name not in self._searched or not self._applies_to(missing):
+            return None
+        return next((source for source in self._sources if self._covers(source, missing, start)), None)
+
+    def _covers(self, source: Entry, part: Part, start: int = 0) -> bool:
+        start = max(start, self._first_retained(part))
+        return source.start_offset <= start < part.end_offset <= source.end_offset
+
+    def inputs_around(self, missing: Entry, parts: Iterable[Part]) -> tuple[Entry, ...]:
+        """Return the adjacent entries among `parts` that the source of `missing` replaces, or none without a source.
+
+        The result includes inputs that still exist, because their deletion may be in flight.
+        """
+        source = self.source_of(missing)
+        if source is None:
+            return ()
+
+        def is_input(part: Part) -> bool:
+            # A later leader may have uploaded other records at these offsets, after an unclean election.
+            is_newer = part.name.leader_epoch > source.name.leader_epoch and part.name != missing.name
+            return isinstance(part, Entry) and self._covers(source, part) and not is_newer
+
+        for _, group in itertools.groupby(parts, is_input):
+            entries = tuple(part for part in group if isinstance(part, Entry))
+            if missing in entries:
+                return entries
+        return ()
+
+    async def copy(self, source: Entry, start: int, end: int) -> Entry:
+        """Store a source's records from `start` to `end` as a new object, and return its entry.
+
+        Raises FormatError, ObjectStoreError, RemoteError. A source that is gone or unusable is forgotten.
+        """
+        archiver = self._archiver
+        async with self._transfers.slots:
+            try:
+                content = await self._read(replace(source.clipped(start), end_offset=end))
+            except (NoSuchObject, FormatError):
+                self._sources = [other for other in self._sources if other != source]
+                raise
+            interval_bytes = archiver.partition.log.config.index_interval_bytes
+            return await self._transfers.store(
+                MergedObject(content), archiver.keys, archiver.leader_epoch, interval_bytes
+            )
+
+    async def _read(self, wanted: Entry) -> MergeInput:
+        archiver = self._archiver
+        assert archiver.remote is not None
+        content = await self._transfers.read(archiver.remote, archiver.keys, wanted, may_cut=True)
+        # Two logs that have a record of the same epoch at one offset are identical up to that record.
+        last_epoch = epoch_at(self._draft.epochs, wanted.end_offset - 1)
+        if content is None or content.last_header.leader_epoch != last_epoch:
+            raise FormatError(f"{wanted.name} does not have the records that the partition manifest lists")
+        return content
