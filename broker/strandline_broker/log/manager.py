@@ -166,6 +166,8 @@ class LogManager:
         self._checkpoints_stale = False
         # The directories whose failed deletion has been logged.
         self._undeletable: set[str] = set()
+        self.unsynced_deletions: list[str] = []
+        """The paths of deleted logs whose renaming may not be durable. Any call of `delete` completes them."""
         self.clean_start = False
         """Whether the last shutdown was clean."""
         self.on_write_failed: Callable[[OSError], None] = _ignore
@@ -793,19 +795,28 @@ class LogManager:
         renamed = {key: self._rename_to_delete(log_directory(*key)) for key in keys}
         deleted_keys = [key for key in keys if renamed[key]]
         self._forget(deleted_keys)
-        names_to_remove = [name for name in renamed.values() if name]
+        for key, name in renamed.items():
+            if name is not None:
+                # A new log may reuse the old name before this one has released its ring.
+                self.rings.note_renamed(self._path(log_directory(*key)), self._path(name))
+                self.unsynced_deletions.append(self._path(name))
         try:
-            if names_to_remove:
-                # Sync the renames first, or a power failure could restore a half-deleted log under its old name.
-                self._disk.sync_dir(self._root)
+            self._complete_deletions()
         except OSError as error:
-            logger.error("cannot remove deleted logs until the next start: %s", error)
+            logger.error("cannot remove deleted logs, will retry: %s", error)
             return False
-        for key in deleted_keys:
-            self.rings.release(self._path(log_directory(*key)))
-        for name in names_to_remove:
-            self._remove_in_background(self._path(name))
-        return len(names_to_remove) == len(renamed)
+        return len(deleted_keys) == len(keys)
+
+    def _complete_deletions(self) -> None:
+        """Release the rings of the deleted logs, and remove their files. Raises DiskError."""
+        if not self.unsynced_deletions:
+            return
+        # Sync the renames first, or a power failure could restore a half-deleted log under its old name.
+        self._disk.sync_dir(self._root)
+        paths, self.unsynced_deletions = self.unsynced_deletions, []
+        for path in paths:
+            self.rings.release(path)
+            self._remove_in_background(path)
 
     def _rename_to_delete(self, name: str) -> str | None:
         """Mark a directory for deletion by renaming it. Return the new name, or None if the rename failed."""

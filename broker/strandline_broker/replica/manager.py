@@ -1208,12 +1208,12 @@ class ReplicaManager:
         purged = self._logs.held(purged_ids) if purged_ids else []
         # Skip the scan in the common case that every log on disk is open.
         taken_over = list(self._taken_over()) if self._logs.copy_count > len(self._open) else []
-        if not (purged or taken_over):
+        if not (purged or taken_over or self._logs.unsynced_deletions):
             self._are_deletions_complete = True
             return
 
         def purge_all() -> bool:
-            is_complete = True
+            is_complete = self._logs.delete(())  # completes the deletions whose sync has failed
             for topic_id in purged:
                 is_complete &= self._logs.purge(topic_id)
             is_complete &= self._delete_former_replicas(taken_over)

@@ -201,6 +201,21 @@ class TestLimits:
         assert set(held) == {True}
         assert not bench.journal.has_unsettled_entries
 
+    @pytest.mark.parametrize("is_name_reused", [False, True])
+    def test_a_deletion_whose_sync_fails_is_completed_by_the_next_attempt(self, is_name_reused):
+        bench, _ = many_logs(1)
+        bench.disk.fail_next("sync_dir", errno.EIO, times=100)
+        assert not bench.logs.purge(topic_id("t0"))
+        assert not bench.logs.delete([])
+        assert bench.journal.has_unsettled_entries
+        bench.disk.clear_faults()
+        if is_name_reused:
+            bench.journaled_log("t0")
+        assert bench.logs.delete([])
+        bench.jobs.run()
+        assert list(bench.journal.tokens) == (["t0-0"] if is_name_reused else [])
+        assert not any(name.endswith("-delete") for name in bench.disk.listdir(""))
+
     def test_a_token_that_does_not_fit_is_tried_again(self):
         bench = Bench().start_journal()
         bench.disk.fail_next("create", errno.ENOSPC, path_part=".journal")
