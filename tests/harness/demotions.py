@@ -84,6 +84,18 @@ async def late_demotion(timed):
         assert await timed.slowest_write_s(3) < FAST_S
 
 
+async def cut_after_another_demotion(timed, pause_s):
+    """A cut stops writes, so it must not wait for the hold time or the cool-down of a broker that is healthy again."""
+    timed.interval_s = 2.0
+    with sick("volume-125ms", timed.nodes[0]):
+        await timed.until(lambda: timed.cluster.demoted_id == 0, 20, "the first demotion")
+    await asyncio.sleep(pause_s)
+    with sick("cut", timed.nodes[SICK]):
+        await until_demoted(timed, 20)
+        await asyncio.sleep(3)
+        assert await timed.slowest_write_s(5) < FAST_S
+
+
 async def switch_off(timed):
     with sick("volume-125ms", timed.nodes[SICK]):
         await until_demoted(timed)
@@ -170,6 +182,14 @@ async def one_busy_volume_among_slow_ones(timed):
 async def slow_zone(timed, sickness="volume-125ms"):
     with sick(sickness, *timed.nodes[-2:]):
         await assert_no_demotion(timed, 20)
+
+
+async def slow_zone_recovers(timed):
+    with sick("volume-125ms", timed.nodes[1]):
+        with sick("volume-125ms", timed.nodes[2]):
+            await asyncio.sleep(15)
+        await asyncio.sleep(4)
+    await assert_no_demotion(timed, 20)
 
 
 async def overload(timed, sickness, hot, others):

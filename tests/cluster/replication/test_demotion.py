@@ -56,6 +56,11 @@ def test_the_course_of_a_demotion(scenario):
     run_timed(scenario)
 
 
+@pytest.mark.parametrize("pause_s", [15, 90])
+def test_a_cut_does_not_wait_for_a_broker_that_has_healed(pause_s):
+    run_timed(partial(demotions.cut_after_another_demotion, pause_s=pause_s))
+
+
 @pytest.mark.parametrize("min_isr", [1, 2])
 @pytest.mark.parametrize("scenario", [demotions.second_broker_dies, demotions.second_broker_drains])
 def test_a_demoted_broker_rejoins_when_it_is_needed(scenario, min_isr):
@@ -70,3 +75,7 @@ def test_no_broker_is_demoted(name):
 @pytest.mark.parametrize("sickness", ["volume-125ms", "cut"])
 def test_no_broker_of_a_slow_zone_is_demoted(sickness):
     run_timed(partial(demotions.slow_zone, sickness=sickness), brokers=6)
+
+
+def test_the_last_broker_of_a_slow_zone_to_recover_is_not_demoted():
+    run_timed(demotions.slow_zone_recovers, brokers=6, interval_s=1)

@@ -12,12 +12,15 @@ has the effects of a demotion.
     healing    it is a suspect again                                          demoted
     healing    the hold time passes                                           returned
     returned   the same broker is the only suspect in a stable cluster        suspected
+    healing,   an unreachable broker is the only suspect in a stable          suspected
+    returned   cluster
     returned   `COOL_DOWN_MS` passes                                          clear
     demoted,   the broker stops, a rolling update begins, an older broker     clear
     healing    joins, or demotions are switched off
 
 The cluster is *stable* once all expected brokers, and at least three, have run for `STABLE_S` without draining, restarting
-or failing to renew their Leases. During a rolling update, only an unreachable broker is demoted.
+or failing to renew their Leases, and without several being slow. The last broker of a slow zone to recover is thus not
+demoted. During a rolling update, only an unreachable broker is demoted.
 
 Only the beginning and the end of a demotion are stored. A new controller starts the other timers again, which only delays
 the next change.
@@ -97,19 +100,24 @@ class Demoter:
         last = last_demotion(world.state)
         current = last if last is not None and not last.ended_at_ms else None
         brokers = _stable_brokers(world)
-        stable_for_s = self._stable.observe(brokers, now)
         # One witness is enough to continue a demotion, if it is the only live peer.
         suspects = find_suspects(world, _MIN_WITNESSES if current is None else 1)
+        are_several_slow = len(suspects) > 1 and _count_slow_brokers(world) > 1
+        processes = [(broker.broker_id, broker.incarnation) for broker in brokers]
+        stable_for_s = self._stable.observe((processes, are_several_slow), now)
 
-        has_candidate = current is None and bool(brokers) and len(suspects) == 1
+        is_healing = current is not None and current.broker_id not in suspects and not world.is_store_impaired
+        # A cut stops writes, so it does not wait for a broker that is healthy again.
+        is_cut = SlowCause.UNREACHABLE in suspects.values()
+        may_demote = current is None or (is_healing and is_cut)
+        has_candidate = may_demote and bool(brokers) and len(suspects) == 1
         candidate_id = min(suspects) if has_candidate else None
         suspected_for_s = self._suspected.observe(candidate_id, now)
-        is_healing = current is not None and current.broker_id not in suspects and not world.is_store_impaired
         healing_for_s = self._healing.observe(current if is_healing else None, now)
 
         if world.state is None or world.cluster is None or is_store_older(world.state, world.leases):
             return Step()
-        if current is not None:
+        if current is not None and candidate_id is None:
             return _continue(
                 world, current, suspects.get(current.broker_id), healing_for_s if is_healing else None
             )
@@ -118,10 +126,12 @@ class Demoter:
         wait_s = max(
             CONFIRM_S - suspected_for_s,
             STABLE_S + CONFIRM_S - stable_for_s,
-            _cool_down_s(last, candidate_id, world.now_ms),
+            0.0 if is_cut else _cool_down_s(last, candidate_id, world.now_ms),
         )
         if wait_s > 0:
             return Step(wake_in_s=wait_s)
+        if current is not None:
+            return _end(world, current, f"broker {candidate_id} is cut off and must be demoted instead")
         return _begin(world, last, world.live_by_id[candidate_id], suspects[candidate_id])
 
 
@@ -158,13 +168,23 @@ def find_suspects(world: World, min_witnesses: int) -> dict[int, SlowCause]:
     reports = _confirmed_reports(world)
     if not reports:
         return {}
+    return _named_by_majority(world, reports, min_witnesses) or _ends_of_bad_links(reports)
+
+
+def _count_slow_brokers(world: World) -> int:
+    """Count the reachable brokers that most of their peers name. These reports outlast the fault by `STABLE_S`."""
+    causes = _named_by_majority(world, _confirmed_reports(world), _MIN_WITNESSES).values()
+    return sum(cause is not SlowCause.UNREACHABLE for cause in causes)
+
+
+def _named_by_majority(world: World, reports: _Reports, min_witnesses: int) -> dict[int, SlowCause]:
     peers = _live_peers(world)
     suspects: dict[int, SlowCause] = {}
     for broker_id, witnesses in reports.items():
         if len(witnesses) >= min_witnesses and 2 * len(witnesses) > len(peers[broker_id]):
             causes = Counter(witnesses.values())
             suspects[broker_id] = max(sorted(causes), key=causes.__getitem__)
-    return suspects or _ends_of_bad_links(reports)
+    return suspects
 
 
 def _confirmed_reports(world: World) -> _Reports:
@@ -249,6 +269,8 @@ def _continue(world: World, current: Demotion, cause: SlowCause | None, healing_
     remaining_s = current.hold_ms / 1000 - healing_for_s
     if remaining_s > 0:
         return Step(wake_in_s=remaining_s)
+    if current.broker_id not in world.live_by_id:
+        return _end(world, current, "it is down")
     return _end(world, current._replace(has_recovered=True), "its peers no longer find it slow")
 
 

@@ -45,8 +45,10 @@ class Bench:
         for number in self.leases:
             self.change(number, slow_peers=() if number == slow_id else named)
 
-    def run(self, seconds, **observations):
-        live = tuple(lease.identity for lease in self.leases.values() if lease.held)
+    def run(self, seconds, dead_id=None, **observations):
+        live = tuple(
+            lease.identity for lease in self.leases.values() if lease.held and lease.broker_id != dead_id
+        )
         for _ in range(seconds // STEP_S):
             self.now += STEP_S
             world = World(
@@ -104,6 +106,12 @@ def test_a_second_broker_would_not_wait_if_the_first_demotion_were_ignored(bench
     mutate(monkeypatch, demotion.Demoter, "step", "not last.ended_at_ms", "False")
     bench.report(1)
     assert bench.run(60) == 1
+
+
+def test_a_dead_broker_does_not_count_as_recovered(bench):
+    assert bench.run(30) == 2
+    assert bench.run(80, dead_id=2) is None
+    assert not last_demotion(bench.state).has_recovered
 
 
 def test_a_restart_ends_the_demotion_without_raising_the_hold_time(bench):
