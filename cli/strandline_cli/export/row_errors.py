@@ -7,7 +7,7 @@
 | failed | null, although the record has a value | says why |
 
 An error may quote the record, and people who may read a log or a status may not be allowed to read the topic. So a
-*cause* is only the part of an error that is known to have no value of a record. It may have the names of fields.
+*cause* is only the part of an error that is known to have no value of a record. It may have the names of columns.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _BEGINNINGS_WITHOUT_VALUES: Final = (
     r"schema \d+ (cannot be used|is not a version of [^,]+)",
     r"a decimal has more digits than its precision",
     _PATH + r"expected .*?(?=, not )",
-    _PATH + r"the field .*? is unknown; [^;]*",
+    _PATH + r"the field .* is unknown; [^;]*",
     _PATH + r"(its type does not fit the column|a Timestamp is outside|the value is outside)[^;]*",
     r"value\b[^;]* (in the table|differs only in case)[^;]*",
 )
@@ -44,8 +44,8 @@ _CAUSE_BY_PHRASE: Final = {
     "ms is out of range": "the record's timestamp is out of range",
 }
 """The causes of errors that begin with a number from the record."""
-_UNUSUAL_NAME: Final = re.compile(r"the field (?!'[@$]?[^\W\d][\w.-]{0,30}' is unknown;).* is unknown;")
-"""A name that does not look like an identifier may be data, as in an object whose keys are email addresses."""
+_UNKNOWN_FIELD: Final = re.compile(r"the field .* is unknown;")
+"""The name of an unknown field may be data, as in an object whose keys are user names."""
 _OTHER_CAUSE: Final = "it does not have the expected format"
 
 
@@ -119,7 +119,7 @@ def cause_of(error: str) -> str:
     assert prefix is not None, "the pattern also matches an empty text"
     beginning = _SAFE_BEGINNING.match(error, prefix.end())
     if beginning is not None:
-        return _UNUSUAL_NAME.sub("a field is unknown;", error[: beginning.end()])
+        return _UNKNOWN_FIELD.sub("a field is unknown;", error[: beginning.end()])
     for phrase, cause in _CAUSE_BY_PHRASE.items():
         if phrase in error:
             return prefix[0] + cause

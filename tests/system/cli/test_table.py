@@ -244,7 +244,7 @@ def test_partial_and_failed_rows_are_reported_with_their_cause_across_restarts(l
     assert (status.rows, status.partial_rows, status.failed_rows) == (4, 2, 1)
     (note,) = status.notes
     assert "2 partial and 1 failed" in note.message
-    assert ("card" in note.message, "4111" in note.message) == (True, False)
+    assert ("a field is unknown" in note.message, "4111" in note.message) == (True, False)
     monkeypatch.setattr(session, "RECENT_ERRORS_MS", 0)
     status = lake.write_once(spec)
     assert (status.notes, status.last_errors) == ((), first.last_errors)

@@ -23,8 +23,9 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
+from operator import and_, or_
 from typing import Any, Final, NamedTuple
 
 from strandline_cli.client.exact_json import Number
@@ -78,13 +79,15 @@ class _Level(IntEnum):
 class _Position:
     """The evidence for one position in the documents."""
 
-    __slots__ = ("declared", "fields", "is_free_form", "is_unsigned", "item", "kinds")
+    __slots__ = ("declared", "fields", "has_explicit_type", "is_free_form", "is_unsigned", "item", "kinds")
 
     def __init__(self) -> None:
         self.kinds: Counter[str] = Counter()
         """How many values of each kind the sample has."""
         self.declared: set[str] = set()
         """The types that the schemas allow."""
+        self.has_explicit_type = False
+        """Whether `type` or `properties` declares one of these types, other than null."""
         self.is_free_form = False
         """Whether the position becomes JSON text because it is recursive, too deep, or an object whose keys are data."""
         self.is_unsigned = False
@@ -93,6 +96,11 @@ class _Position:
         """The positions of the members, if objects occur here."""
         self.item: _Position | None = None
         """The position of the items, if arrays occur here."""
+
+    def declare_explicitly(self, type_name: str) -> None:
+        """Add a type that `type` or `properties` declares."""
+        self.declared.add(type_name)
+        self.has_explicit_type = True
 
     def field(self, name: str) -> _Position:
         """Return the position of an object's member, and add it if it is new."""
@@ -276,6 +284,19 @@ def _is_field_name(name: str) -> bool:
     return "\0" not in name and name.encode(errors="replace").decode() == name
 
 
+_Typed = dict[_Position, bool]
+"""For each position that a subschema describes, whether the subschema limits the types of its values."""
+
+
+def _combine(results: Iterable[_Typed], operation: Callable[[bool, bool], bool]) -> _Typed:
+    """Combine subschemas with `or_` if all of them apply to a value, and with `and_` if they are alternatives."""
+    combined: _Typed = {}
+    for result in results:
+        for position, is_typed in result.items():
+            combined[position] = operation(combined.get(position, is_typed), is_typed)
+    return combined
+
+
 class _Scope(NamedTuple):
     """The way by which `_Declarations` has reached a *part* of a JSON Schema, meaning the schema or any subschema."""
 
@@ -299,35 +320,43 @@ class _Declarations:
 
     def add_to(self, root: _Position) -> None:
         """Add the declarations to the evidence. Raises SchemaError."""
-        self._declare(root, self._documents.root, _Scope(self._documents.root, 0, ()))
+        typed = self._declare(root, self._documents.root, _Scope(self._documents.root, 0, ()))
+        for position, is_typed in typed.items():
+            # An `enum` beside an alternative that allows every type implies nothing.
+            if not is_typed and not position.has_explicit_type:
+                position.declared.clear()
 
-    def _declare(self, position: _Position, part: Any, scope: _Scope) -> None:
+    def _declare(self, position: _Position, part: Any, scope: _Scope) -> _Typed:
         """Note at `position` the types that a part of the schema allows, and continue with its subschemas."""
         if not isinstance(part, dict):
-            return
+            return {position: part is False}
         # Scalars keep their types at a reduced depth, because only objects and arrays multiply the fields.
         has_children = not part.keys().isdisjoint(("properties", "items", "prefixItems"))
         max_depth = self._max_depth if has_children else shapes.MAX_DEPTH
         if id(part) in scope.enclosing or scope.depth >= max_depth:
             position.is_free_form = True
-            return
+            return {}
         self._part_count += 1
         if self._part_count > _MAX_PARTS:
             raise SchemaError(f"it has more than {_MAX_PARTS:,} subschemas")
         scope = scope._replace(enclosing=(*scope.enclosing, id(part)))
+        results = [{position: has_children or not part.keys().isdisjoint(("type", "enum", "const"))}]
         if isinstance(part.get("$ref"), str):
             document, target = self._documents.by_name(part["$ref"], scope.document)
             if target is None and self._reads_implied:
                 document, target = self._documents.by_uri(part["$ref"], scope.document)
-            self._declare(position, target, scope._replace(document=document))
+            results.append(self._declare(position, target, scope._replace(document=document)))
         # The column must hold whatever any branch allows, so all three keywords simply add the types of their branches.
         for keyword in ("allOf", "anyOf", "oneOf"):
-            for branch in _as_list(part.get(keyword)):
-                self._declare(position, branch, scope)
-        position.declared.update(name for name in _as_list(part.get("type")) if isinstance(name, str))
-        self._declare_children(position, part, scope._replace(depth=scope.depth + 1))
+            branches = [self._declare(position, branch, scope) for branch in _as_list(part.get(keyword))]
+            results.append(_combine(branches, or_ if keyword == "allOf" else and_))
+        for name in _as_list(part.get("type")):
+            if isinstance(name, str) and name != "null":
+                position.declare_explicitly(name)
+        results.append(self._declare_children(position, part, scope._replace(depth=scope.depth + 1)))
         if self._reads_implied:
             self._declare_implied(position, part, scope)
+        return _combine(results, or_)
 
     def _declare_implied(self, position: _Position, part: dict[str, Any], scope: _Scope) -> None:
         if "type" not in part:
@@ -347,17 +376,19 @@ class _Declarations:
                 position.items(), part.get("additionalItems"), scope._replace(depth=scope.depth + 1)
             )
 
-    def _declare_children(self, position: _Position, part: dict[str, Any], scope: _Scope) -> None:
+    def _declare_children(self, position: _Position, part: dict[str, Any], scope: _Scope) -> _Typed:
         """Add the declarations of an object's properties and of an array's items."""
+        results = []
         properties = part.get("properties")
         if isinstance(properties, dict) and properties:
-            position.declared.add("object")
+            position.declare_explicitly("object")
             for name, member in properties.items():
-                self._declare(position.field(name), member, scope)
+                results.append(self._declare(position.field(name), member, scope))
         elif isinstance(part.get("additionalProperties"), dict) or "patternProperties" in part:
             position.is_free_form = True  # The schema describes values but no names, so the object is a map.
-        for item in _as_list(part.get("items")) + _as_list(part.get("prefixItems")):
-            self._declare(position.items(), item, scope)
+        items = _as_list(part.get("items")) + _as_list(part.get("prefixItems"))
+        results += [self._declare(position.items(), item, scope) for item in items]
+        return _combine(results, and_)
 
 
 def _implied_types(part: dict[str, Any]) -> Iterator[str]:

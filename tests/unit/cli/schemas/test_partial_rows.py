@@ -121,7 +121,6 @@ def test_the_type_of_a_read_with_a_union_works_as_a_schema():
     "data",
     [
         b'{"id":"secret, not 1"}',
-        b'{"new":"secret"}',
         b"secret",
         b'"secret"',
         b'{"lines":[{"day":"secret"}]}',
@@ -132,6 +131,13 @@ def test_a_cause_has_no_value(data):
     (row,) = rows(open_decoder(schema=ORDER), [data])
     assert row.error.startswith(cause_of(row.error))
     assert "secret" not in cause_of(row.error)
+
+
+@pytest.mark.parametrize("name", ["ada_lovelace", "ada@example.com", "a is unknown; secret;"])
+def test_a_cause_does_not_name_an_unknown_field(name):
+    (row,) = rows(open_decoder(schema=ORDER), [json.dumps({name: "secret"}).encode()])
+    assert name in row.error
+    assert cause_of(row.error) == "a field is unknown; pass a schema that has it"
 
 
 def test_a_schema_with_too_many_fields_keeps_its_outer_ones(monkeypatch):

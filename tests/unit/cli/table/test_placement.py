@@ -8,6 +8,7 @@ from pyiceberg.types import LongType, NestedField
 from tests.harness.table_rows import MemoryTable, Producer, record
 
 from strandline_cli.table.column_notes import Column, Notes
+from strandline_cli.table.column_warnings import find_column_warnings
 from strandline_cli.table.converter import IncompatibleRowError
 
 CARD, CASH = record("Card", cents="long"), record("Cash", cents="long")
@@ -99,6 +100,35 @@ def test_a_renamed_field_fills_both_columns_and_is_reported_once(producer):
     ]
 
 
+@pytest.mark.parametrize("format_name", ["avro", "protobuf"])
+def test_a_new_writer_still_reports_a_renamed_field(producer, format_name):
+    def order(name, *aliases):
+        if format_name == "protobuf":
+            return producer.protobuf(f"message Order {{ int64 {name} = 1; int64 id = 2; }}", {name: 5})
+        fields = [{"name": name, "type": "long", "aliases": list(aliases)}, {"name": "id", "type": "long"}]
+        return producer.avro(record("Order") | {"fields": fields}, {name: 5, "id": 1})
+
+    table = MemoryTable(producer)
+    table.append(order("sum", "never_stored"))
+    assert find_column_warnings(table.columns) == []
+    table.append(order("total", "sum"))
+    assert find_column_warnings(table.columns) == [
+        "a schema has renamed a field, which has the columns value.sum, value.total"
+    ]
+
+
+@pytest.mark.parametrize("keyword", ["anyOf", "oneOf"])
+@pytest.mark.parametrize("other", [{}, True, {"minimum": 0}, {"$ref": "#/$defs/any"}, {"anyOf": [{}]}])
+def test_an_open_alternative_keeps_an_enum_from_narrowing_the_column(producer, keyword, other):
+    branches = [{"enum": ["paid"]}, other]
+    for schema in (
+        {"properties": {"state": {keyword: branches}}},
+        {keyword: [{"properties": {"state": branch}} for branch in branches]},
+    ):
+        data = producer.json(schema | {"$defs": {"any": {}}}, {"state": 7})
+        assert MemoryTable(producer).append(data)["value"] == [{"state": "7"}]
+
+
 @pytest.mark.parametrize("existing", [None, pa.struct({"u": pa.int64(), "U_1": pa.int64()})])
 def test_names_that_differ_in_case_keep_their_columns_in_any_order(producer, existing):
     table = MemoryTable(producer, existing)
@@ -129,6 +159,9 @@ def test_a_name_with_a_dot_beside_an_object(producer, existing, value):
     [
         {"enum": ["paid", None]},
         {"const": "paid"},
+        {"anyOf": [{"const": "paid"}, {"const": None}, {"type": "null"}, False]},
+        {"allOf": [{"const": "paid"}, {}]},
+        {"enum": ["paid"], "anyOf": [{"minLength": 1}]},
         {"$ref": "#text"},
         {"$ref": "order.json#/definitions/text"},
     ],
