@@ -181,7 +181,7 @@ async def one_busy_volume_among_slow_ones(timed):
 
 async def slow_zone(timed, sickness="volume-125ms"):
     with sick(sickness, *timed.nodes[-2:]):
-        await assert_no_demotion(timed, 20)
+        await assert_no_demotion(timed, 26)
 
 
 async def slow_zone_recovers(timed):
