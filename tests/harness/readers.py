@@ -18,7 +18,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch, iter_batches, iter_records
 from strandline_cli.errors import CommandError
 from strandline_cli.export.ranges import Selection, make_plan
-from strandline_cli.export.rows import convert_slices, to_chunks
+from strandline_cli.export.rows import convert_excerpts, to_chunks
 from strandline_cli.kafka.connections import Connections
 from strandline_cli.kafka.requests.offsets import LATEST
 from strandline_cli.mirror.spec import MirrorSpec, Selector
@@ -110,7 +110,7 @@ class ReadTopic:
             except DivergedError:
                 raise ReportedError("diverged") from None
             if follower.has_reached_first_end:
-                chunks = convert_slices(TOPIC, follower.take_backlog().slices, 1 << 20)
+                chunks = convert_excerpts(TOPIC, follower.take_backlog().excerpts, 1 << 20)
                 return [int(value) for rows in chunks for value in rows["value"].to_pylist()]
             await asyncio.sleep(0 if has_more else _STEP_S)
         raise ReportedError(follower.problem().message)

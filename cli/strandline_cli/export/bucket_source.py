@@ -1,8 +1,8 @@
 """Reads a topic from its bucket, without a broker.
 
-Brokers upload each partition to the bucket as segment objects, together with a *manifest* that lists which object holds
-which offsets. `BucketSource` reads these objects with the brokers' own `BucketLog`, so a read from the bucket finds and
-verifies batches by the same rules as a read from a broker.
+Brokers upload each partition to the bucket as segment objects, together with a manifest. `BucketSource` reads these objects
+with the brokers' own `BucketLog`, so a read from the bucket finds and verifies batches by the same rules as a read from a
+broker.
 
 Brokers may be running meanwhile, and may delete an object after the reader has loaded the manifest that lists it. The
 reader then loads the newest manifest and continues at the same offset.
@@ -29,8 +29,8 @@ from strandline_cli.reading.gaps import Cause, MissingRecordsError
 from strandline_cli.reading.source import (
     NEXT_STEPS,
     Abort,
+    Excerpt,
     PartitionState,
-    Slice,
     Snapshot,
     choose_partitions,
     covered_offsets,
@@ -46,7 +46,7 @@ OpenStore = Callable[[], AbstractAsyncContextManager[ObjectStore]]
 """Opens a bucket. The context manager turns the store's errors Rejected and Unavailable into errors for the user."""
 
 _CACHE_BYTES: Final = 48 << 20
-_SLICE_BYTES: Final = 2 << 20
+_EXCERPT_BYTES: Final = 2 << 20
 _PARTITIONS_AT_ONCE: Final = 8
 _TURN_BYTES: Final = 256 << 20
 """After this many bytes, a partition makes room for a waiting one."""
@@ -141,8 +141,8 @@ class BucketSource:
                 return manifest.compacted
         return False
 
-    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
-        """Yield slices that cover the ranges, as `Source.read` describes.
+    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Excerpt]:
+        """Yield excerpts that cover the ranges, as `Source.read` describes.
 
         Each partition that is being read keeps its manifest in memory, so only `_PARTITIONS_AT_ONCE` are active at a
         time. After `_TURN_BYTES`, an active partition goes to the end of the queue, so that the others get a turn.
@@ -154,17 +154,17 @@ class BucketSource:
             while waiting and len(active) < _PARTITIONS_AT_ONCE:
                 partition = waiting.popleft()
                 active[partition] = self._partition(snapshot, partition)
-            slices = await _map_partitions(
+            excerpts = await _map_partitions(
                 active, lambda partition: active[partition].read(unread[partition])
             )
-            for partition, slice_ in slices.items():
-                unread[partition] = range(slice_.offsets.stop, unread[partition].stop)
+            for partition, excerpt in excerpts.items():
+                unread[partition] = range(excerpt.offsets.stop, unread[partition].stop)
                 if not unread[partition]:
                     del unread[partition], active[partition]
                 elif active[partition].bytes_read >= _TURN_BYTES:
                     del active[partition]
                     waiting.append(partition)
-                yield slice_
+                yield excerpt
 
     def _partition(self, snapshot: Snapshot, partition: int) -> _StoredPartition:
         return _StoredPartition(self._store, self._reader, _keys_of(snapshot, partition))
@@ -180,24 +180,24 @@ class _StoredPartition:
         self._log: BucketLog | None = None
         self.bytes_read = 0
 
-    async def read(self, unread: range) -> Slice:
-        """Return the slice at the start of `unread`. Raises CommandError."""
+    async def read(self, unread: range) -> Excerpt:
+        """Return the excerpt at the start of `unread`. Raises CommandError."""
         try:
-            slice_ = await self.query(lambda log: self._read_slice(log, unread))
+            excerpt = await self.query(lambda log: self._read_excerpt(log, unread))
         except (RemoteError, DecodeError) as error:
             raise await self._missing_records_error(unread, error) from None
-        self.bytes_read += len(slice_.data)
-        return slice_
+        self.bytes_read += len(excerpt.data)
+        return excerpt
 
-    async def _read_slice(self, log: BucketLog, unread: range) -> Slice:
-        data = await log.read(unread.start, _SLICE_BYTES)
+    async def _read_excerpt(self, log: BucketLog, unread: range) -> Excerpt:
+        data = await log.read(unread.start, _EXCERPT_BYTES)
         # The object may also hold later records, which another entry has replaced.
         in_entry = await _offsets_in_first_object(log, unread)
         transactions = await log.aborted_transactions(unread.start)
         aborts = [
             Abort(aborted.first_offset, aborted.producer_id, aborted.last_offset) for aborted in transactions
         ]
-        return Slice(self._keys.partition, data, covered_offsets(data, in_entry), aborts)
+        return Excerpt(self._keys.partition, data, covered_offsets(data, in_entry), aborts)
 
     async def query(self, request: Callable[[BucketLog], Awaitable[T]]) -> T:
         """Run a request, and repeat it while a newer manifest exists. Raises RemoteError, CommandError."""

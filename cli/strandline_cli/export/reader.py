@@ -128,8 +128,8 @@ class TopicReader:
         snapshot = self.plan.snapshot
         fillers = rows.Fillers()
         async with self._open_source() as source:
-            slices = source.read(snapshot, self.plan.ranges)
-            async with aclosing(rows.to_chunks(snapshot.topic, slices, fillers=fillers)) as chunks:
+            excerpts = source.read(snapshot, self.plan.ranges)
+            async with aclosing(rows.to_chunks(snapshot.topic, excerpts, fillers=fillers)) as chunks:
                 async for chunk in chunks:
                     yield chunk
             if fillers.offset_count == 0:

@@ -1,7 +1,7 @@
 """Turns raw batches into Arrow columns with one row for each committed record. This module does no I/O.
 
-The input is a sequence of slices, each with the stored batches of one partition. The output is a sequence of *chunks*,
-which are Arrow record batches of about `CHUNK_BYTES`. A chunk may combine several slices, and a slice may span several
+The input is a sequence of excerpts, each with the stored batches of one partition. The output is a sequence of *chunks*,
+which are Arrow record batches of about `CHUNK_BYTES`. A chunk may combine several excerpts, and an excerpt may span several
 chunks.
 
 For speed, no Python object is created for a record. `Scanner` notes the position of each key, value and header in a
@@ -23,12 +23,12 @@ from strandline_broker.wire.compression import decompress
 from strandline_broker.wire.scanner import RecordIndex, Scanner
 from strandline_cli.reading.committed import committed_batches, end_of_damage
 from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError
-from strandline_cli.reading.source import Slice
+from strandline_cli.reading.source import Excerpt
 
 CHUNK_BYTES: Final = 16 << 20
 """A chunk ends with the record that brings it to this size, after decompression."""
-_MAX_SLICE_BYTES_PER_CHUNK: Final = 2 * CHUNK_BYTES
-"""Ends a chunk early. An unfinished chunk keeps its slices in memory, and aborted records do not count towards
+_MAX_EXCERPT_BYTES_PER_CHUNK: Final = 2 * CHUNK_BYTES
+"""Ends a chunk early. An unfinished chunk keeps its excerpts in memory, and aborted records do not count towards
 `CHUNK_BYTES`, so a topic with mostly aborted records would otherwise use far more memory."""
 _US_PER_MS: Final = 1000
 _MAX_TIMESTAMP_MS: Final = ((1 << 63) - 1) // _US_PER_MS
@@ -53,7 +53,7 @@ class Chunk(NamedTuple):
 
     rows: pa.RecordBatch
     offsets_read: int
-    """The number of offsets in all slices that are completely converted, including those of earlier chunks."""
+    """The number of offsets in all excerpts that are completely converted, including those of earlier chunks."""
 
 
 class Fillers:
@@ -81,30 +81,33 @@ class Fillers:
 
 
 async def to_chunks(
-    topic: str, slices: AsyncGenerator[Slice], chunk_bytes: int = CHUNK_BYTES, fillers: Fillers | None = None
+    topic: str,
+    excerpts: AsyncGenerator[Excerpt],
+    chunk_bytes: int = CHUNK_BYTES,
+    fillers: Fillers | None = None,
 ) -> AsyncGenerator[Chunk]:
-    """Yield the committed records of the slices, in their order. No chunk is empty. Raises CommandError."""
+    """Yield the committed records of the excerpts, in their order. No chunk is empty. Raises CommandError."""
     builder = _ChunkBuilder(topic, chunk_bytes, fillers or Fillers())
-    async with aclosing(slices):
-        async for slice_ in slices:
-            for chunk in builder.add(slice_):
+    async with aclosing(excerpts):
+        async for excerpt in excerpts:
+            for chunk in builder.add(excerpt):
                 yield chunk
     for chunk in builder.flush():
         yield chunk
 
 
-def convert_slices(topic: str, slices: Iterable[Slice], chunk_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of `to_chunks` for slices that are already in memory. Raises MissingRecordsError."""
+def convert_excerpts(topic: str, excerpts: Iterable[Excerpt], chunk_bytes: int) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of `to_chunks` for excerpts that are already in memory. Raises MissingRecordsError."""
     builder = _ChunkBuilder(topic, chunk_bytes, Fillers())
-    for slice_ in slices:
-        for chunk in builder.add(slice_):
+    for excerpt in excerpts:
+        for chunk in builder.add(excerpt):
             yield chunk.rows
     for chunk in builder.flush():
         yield chunk.rows
 
 
 class _ChunkBuilder:
-    """Collects the records of many slices, and cuts them into chunks."""
+    """Collects the records of many excerpts, and cuts them into chunks."""
 
     def __init__(self, topic: str, chunk_bytes: int, fillers: Fillers) -> None:
         self._topic = topic
@@ -115,22 +118,22 @@ class _ChunkBuilder:
 
     def _begin_chunk(self) -> None:
         self._index = RecordIndex(self._chunk_bytes)
-        self._slice_bytes = 0
+        self._excerpt_bytes = 0
         self._partitions: list[pa.Array] = []
-        """The chunk's column `partition`, with an array for each slice."""
+        """The chunk's column `partition`, with an array for each excerpt."""
         self._labelled_rows = 0
         """The total length of those arrays."""
 
-    def add(self, slice_: Slice) -> Iterator[Chunk]:
-        """Add the committed records of a slice, and yield the chunks that they fill."""
-        start, stop = slice_.offsets.start, slice_.offsets.stop
+    def add(self, excerpt: Excerpt) -> Iterator[Chunk]:
+        """Add the committed records of an excerpt, and yield the chunks that they fill."""
+        start, stop = excerpt.offsets.start, excerpt.offsets.stop
         unread_offset = intact_end = start
         try:
-            for header, batch in committed_batches(slice_):
+            for header, batch in committed_batches(excerpt):
                 intact_end = min(header.next_offset, stop)
                 if not header.record_count and header.producer_id == NO_PRODUCER_ID:
                     offsets = range(max(header.base_offset, start), min(header.next_offset, stop))
-                    self._fillers.add(self._topic, slice_.partition, offsets)
+                    self._fillers.add(self._topic, excerpt.partition, offsets)
                 data = decompress(header.compression, batch[HEADER_SIZE:])
                 scanner = Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
                 append_time = header.max_timestamp if header.is_log_append_time else NO_TIMESTAMP
@@ -138,20 +141,20 @@ class _ChunkBuilder:
                 while scanner.remaining:
                     scanner.index_records(data, self._index, header.base_offset, start, stop, append_time)
                     if self._index.is_full():
-                        self._label_rows(slice_.partition)
+                        self._label_rows(excerpt.partition)
                         yield from self.flush()
                 unread_offset = header.next_offset
         except DecodeError as error:
             # The header of a malformed batch has passed the checksum, so it tells where that batch ends.
             is_malformed = intact_end > unread_offset
-            end = intact_end if is_malformed else end_of_damage(slice_, unread_offset)
+            end = intact_end if is_malformed else end_of_damage(excerpt, unread_offset)
             gap = Gap(range(min(unread_offset, end - 1), end), Cause.UNAVAILABLE)
             detail = f"a batch is unreadable ({error}); read the offsets before and after them separately"
-            raise MissingRecordsError(self._topic, slice_.partition, gap, detail) from None
-        self._label_rows(slice_.partition)
-        self._offsets_read += len(slice_.offsets)
-        self._slice_bytes += len(slice_.data)
-        if self._slice_bytes >= _MAX_SLICE_BYTES_PER_CHUNK:
+            raise MissingRecordsError(self._topic, excerpt.partition, gap, detail) from None
+        self._label_rows(excerpt.partition)
+        self._offsets_read += len(excerpt.offsets)
+        self._excerpt_bytes += len(excerpt.data)
+        if self._excerpt_bytes >= _MAX_EXCERPT_BYTES_PER_CHUNK:
             yield from self.flush()
 
     def _label_rows(self, partition: int) -> None:

@@ -1,12 +1,11 @@
 """Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested.
 
-A mirror's *copier* process copies topics from a source cluster to a target cluster. Clients that move to the target
+A mirror's copier process copies topics from a source cluster to a target cluster. Clients that move to the target
 need the same permissions there, so the copier also copies the ACLs. Each pass reads the rules of both clusters, creates
 the *missing* rules in the target, and deletes the *surplus* rules, which only the target has.
 
-A *promotion* ends the copy of a topic and makes it writable in the target. Before a promotion, users often *fence* the
-source: they change its ACLs to stop the producers. Copying that change would lock the producers out of the target too,
-so a request for a promotion ends the copying of the affected rules.
+Before a promotion, users often *fence* the source: they change its ACLs to stop the producers. Copying that change would
+lock the producers out of the target too, so a request for a promotion ends the copying of the affected rules.
 
 The target has rules of two origins: those that User resources *declare*, and those that Kafka clients such as the
 copier have created. An Allow rule is not copied while a User declares the same access, because the copy would still

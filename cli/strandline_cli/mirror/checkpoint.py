@@ -1,13 +1,11 @@
 """The *checkpoint* of a partition: what a copier must remember about it across restarts.
 
-The *copier* copies records from a source cluster to a target cluster. After a restart, it must know how far it got and
-whether the source still has the same history. The copier has no disk, so it commits each checkpoint as a consumer
-group's offset in the target. `Checkpoint.offset` is the committed offset, and the other fields are JSON in that
-offset's metadata (docs/formats.md).
+After a restart, the copier must know how far it got and whether the source still has the same history. The copier has no
+disk, so it commits each checkpoint as a consumer group's offset in the target. `Checkpoint.offset` is the committed offset,
+and the other fields are JSON in that offset's metadata (docs/formats.md).
 
-Some fields serve special cases. A *promotion* ends the copy and makes the target topic writable, and its *final*
-checkpoint records the state at that moment. A *topic copy* (`strandline topics copy`) copies a topic once, up to a
-fixed offset, instead of following it.
+Some fields serve special cases. The *final* checkpoint records the state at the topic's promotion. A *topic copy*
+(`strandline topics copy`) copies a topic once, up to a fixed offset, instead of following it.
 """
 
 from __future__ import annotations

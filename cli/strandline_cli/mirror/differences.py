@@ -3,9 +3,9 @@
 Each function takes the current state of both clusters, and returns sentences for the user. The functions send no
 requests, and do not try to find the cause of a difference.
 
-`final` is true for the comparison of a *promotion*, which ends the copy. Only then is the *lag* reported, which is
-everything that a running copier would be about to copy. For example, if the source ends at offset 120 and the target at
-100, only a final comparison reports that the target lacks offsets 100 to 119.
+`final` is true for the comparison of a promotion. Only then is the *lag* reported, which is everything that a running
+copier would be about to copy. For example, if the source ends at offset 120 and the target at 100, only a final comparison
+reports that the target lacks offsets 100 to 119.
 """
 
 from __future__ import annotations

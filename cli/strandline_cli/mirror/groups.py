@@ -1,8 +1,8 @@
 """Copies the committed offsets of the selected consumer groups and share groups to the target.
 
 Consumers that move from the source cluster to the target should continue where they stopped. The copier therefore calls
-`Groups.copy` regularly, and once more during a *promotion*, which makes a topic writable in the target. Each call is a
-*pass*. For a share group, a pass copies the start offsets.
+`Groups.copy` regularly, and once more during a promotion. Each call is a *pass*. For a share group, a pass copies the start
+offsets.
 
 Records keep their offsets, so a group's offset needs no translation. It only moves forwards in the target, and never
 beyond the copied records. For example, if a group is at offset 120 in the source and the copy ends at 100, the group gets

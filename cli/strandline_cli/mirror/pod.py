@@ -1,9 +1,8 @@
 """The process in a Mirror's pod: it runs a copier with the Mirror's current spec, and reports to its status.
 
-A Mirror is the Kubernetes resource that describes which topics to copy from another cluster, and a *copier* does the
-copying. `MirrorPod` polls the resource. It passes a change of `spec.promote` to the running copier, and replaces the
-copier after any other change of the spec. It also publishes the copier's status in the resource, where `strandline
-mirror status` reads it.
+A Mirror is the Kubernetes resource that describes which topics to copy from another cluster. `MirrorPod` polls the
+resource. It passes a change of `spec.promote` to the running copier, and replaces the copier after any other change of the
+spec. It also publishes the copier's status in the resource, where `strandline mirror status` reads it.
 """
 
 from __future__ import annotations

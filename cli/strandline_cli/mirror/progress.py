@@ -1,9 +1,8 @@
 """Derives the status of topics and partitions from the copier's state. It sends no requests.
 
-A *promotion* ends the copy of a topic and makes it writable in the target. Before the promotion, a topic's status shows
-its current lag, its problems, and its *blockers*, which are the conditions that a promotion without `force` (a
-*guarded* promotion) waits for. Afterwards, the status comes from the *final* checkpoints that the promotion has stored,
-and shows what was given up.
+Before its promotion, a topic's status shows its current lag, its problems, and its *blockers*, which are the conditions
+that a promotion without `force` (a *guarded* promotion) waits for. Afterwards, the status comes from the *final*
+checkpoints that the promotion has stored, and shows what was given up.
 
 Brief failures are retried without being reported. A failure is *lasting* once it has persisted long enough to be shown
 at the time `now`, so `now=math.inf` shows every failure.

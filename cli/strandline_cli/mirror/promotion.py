@@ -1,4 +1,4 @@
-"""Promotes topics. A *promotion* ends the copy of a topic, and makes the topic writable in the target.
+"""Promotes topics. A promotion ends the copy of a topic, and makes the topic writable in the target.
 
 A *guarded* promotion waits until the source is idle and completely copied. A *forced* promotion also works without the
 source, and gives up the records that are not copied. A *request* is a `Selector` for a topic name or prefix. All topics

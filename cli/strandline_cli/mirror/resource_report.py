@@ -1,8 +1,7 @@
 """Builds the report that the copier's pod stores in the field `status.copier` of its Mirror resource.
 
-The *copier* copies topics from a source cluster to a target cluster, and describes its progress in a `MirrorStatus`.
-That status lists every partition, so it can be too large for a Kubernetes object. `build_report` therefore makes a
-report with three parts:
+The copier describes its progress in a `MirrorStatus`. That status lists every partition, so it can be too large for a
+Kubernetes object. `build_report` therefore makes a report with three parts:
 
 - Totals and a phase, which cover all topics.
 - *Findings*, which also cover all topics. A finding is a reason, a message and a severity. The operator derives the

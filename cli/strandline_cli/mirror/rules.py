@@ -18,8 +18,7 @@ These terms are used throughout:
 - The *checkpoint* (the parameter `stored`) is what the copier remembers about a partition across restarts.
 - A partition *stalls* when it stops copying and reports a `Problem`. The target is never truncated, so a partition
   stalls whenever the source's history is in doubt.
-- A *promotion* ends the copying of a topic and opens it to producers. A *guarded* promotion waits until nothing can be
-  lost, and a *forced* one does not wait.
+- A *guarded* promotion waits until nothing can be lost, and a *forced* one does not wait.
 
 A parameter `name` that is used only in messages is the name of the partition, such as "orders-0".
 """

@@ -1,6 +1,6 @@
 """The state that a running copier keeps in memory about its topics and partitions.
 
-The *copier* copies topics from a *source* cluster to the same offsets of a *target* cluster. Its work is divided into
+The copier copies topics from a *source* cluster to the same offsets of a *target* cluster. Its work is divided into
 *steps*, which copy records, copy group offsets, promote topics and so on. The steps run concurrently on one event loop,
 and share one `Mirror`, which has `Topic`s, which have `Partition`s.
 

@@ -1,8 +1,7 @@
 """The status that a mirror's copier reports to the command line and to the Mirror resource.
 
-The *copier* copies topics from a source cluster to a target cluster. A *promotion* ends the copying of a topic and
-opens it to producers. The status is an immutable snapshot with three levels: a `MirrorStatus` has a `TopicStatus` for
-each topic, which has a `PartitionStatus` for each partition. Each level can have `Problem`s.
+The status is an immutable snapshot with three levels: a `MirrorStatus` has a `TopicStatus` for each topic, which has a
+`PartitionStatus` for each partition. Each level can have `Problem`s.
 
 A number or a time that is None is unknown, as when the source is unreachable. The JSON form omits such a field, so that
 a reader cannot mistake it for zero.

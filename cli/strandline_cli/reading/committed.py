@@ -1,6 +1,6 @@
-"""Selects the batches of a slice that a `read_committed` consumer gets. This module does no I/O, and needs no pyarrow.
+"""Selects the batches of an excerpt that a `read_committed` consumer gets. This module does no I/O, and needs no pyarrow.
 
-A slice (see `Slice`) holds batches as the log stores them, including those of aborted transactions and the *markers*
+An `Excerpt` holds batches as the log stores them, including those of aborted transactions and the markers
 that end transactions. It also lists the aborted transactions. The filter walks through the batches in order. When it
 reaches the first offset of an aborted transaction, it drops that producer's transactional batches until the
 transaction's abort marker or last offset.
@@ -13,15 +13,15 @@ from collections.abc import Iterator
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import BatchHeader, crc_ok, iter_batches, iter_records, read_end_txn_marker
-from strandline_cli.reading.source import Slice
+from strandline_cli.reading.source import Excerpt
 
 
-def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Yield the batches that overlap the slice's offsets, except markers and aborted batches. Raises DecodeError."""
-    data = memoryview(slice_.data)
-    start, stop = slice_.offsets.start, slice_.offsets.stop
-    # A transaction that ended before the slice has no marker here, so it would hide its producer's later batches.
-    upcoming = [abort for abort in slice_.aborts if abort.last_offset >= start]
+def committed_batches(excerpt: Excerpt) -> Iterator[tuple[BatchHeader, memoryview]]:
+    """Yield the batches that overlap the excerpt's offsets, except markers and aborted batches. Raises DecodeError."""
+    data = memoryview(excerpt.data)
+    start, stop = excerpt.offsets.start, excerpt.offsets.stop
+    # A transaction that ended before the excerpt has no marker here, so it would hide its producer's later batches.
+    upcoming = [abort for abort in excerpt.aborts if abort.last_offset >= start]
     upcoming.sort(reverse=True)  # The transaction that begins next is at the end.
     # The last offset of each producer's current aborted transaction.
     aborted_until: dict[int, int] = {}
@@ -47,9 +47,9 @@ def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]
             yield header, batch
 
 
-def end_of_damage(slice_: Slice, offset: int) -> int:
-    """Return where intact batches resume after the first wrong checksum from `offset` on, or else the slice's end."""
-    data = memoryview(slice_.data)
+def end_of_damage(excerpt: Excerpt, offset: int) -> int:
+    """Return where intact batches resume after the first wrong checksum from `offset` on, or else the excerpt's end."""
+    data = memoryview(excerpt.data)
     has_seen_damage = False
     with contextlib.suppress(DecodeError):  # A damaged length hides all later batches.
         for position, header in iter_batches(data):
@@ -58,8 +58,8 @@ def end_of_damage(slice_: Slice, offset: int) -> int:
             elif header.base_offset <= offset:
                 has_seen_damage = False
             elif has_seen_damage:
-                return min(header.base_offset, slice_.offsets.stop)
-    return slice_.offsets.stop
+                return min(header.base_offset, excerpt.offsets.stop)
+    return excerpt.offsets.stop
 
 
 def _is_abort_marker(batch: memoryview) -> bool:

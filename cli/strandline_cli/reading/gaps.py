@@ -2,8 +2,7 @@
 
 A *gap* is a run of offsets without records. A reader that meets a gap must decide whether to continue or to report
 missing data. It collects the boundaries of the partition in an `Extent`, and `explain` derives the `Cause` from where
-the gap lies, as the diagram below shows. A *manifest* is the list of a partition's segments in the bucket of tiered
-storage.
+the gap lies, as the diagram below shows.
 
 Offsets without records are normal in a compacted topic, so a gap alone proves nothing. A log start that has moved proves
 nothing either: if a broker has lost its oldest records in the bucket, ListOffsets and OFFSET_OUT_OF_RANGE report the

@@ -32,7 +32,7 @@ from strandline_cli.kafka.settings import user_of
 from strandline_cli.reading import gaps
 from strandline_cli.reading.fetch import ROUND_BYTES, Batches, Empty, fetch_round
 from strandline_cli.reading.gaps import Cause, Gap, MissingRecordsError
-from strandline_cli.reading.source import NEXT_STEPS, PartitionState, Slice, Snapshot, choose_partitions
+from strandline_cli.reading.source import NEXT_STEPS, Excerpt, PartitionState, Snapshot, choose_partitions
 
 T = TypeVar("T")
 RETRIES: Final = RetryPolicy(
@@ -163,7 +163,7 @@ class ProtocolSource:
 
     # -- records -----------------------------------------------------------------------------------------------------
 
-    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
+    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Excerpt]:
         """See `Source`."""
         unread = {partition: offsets for partition, offsets in ranges.items() if offsets}
         retries = Retries(RETRIES, self._cluster.connections.rng)
@@ -195,14 +195,14 @@ class ProtocolSource:
 
     async def _fetch_round(
         self, snapshot: Snapshot, unread: Mapping[int, range]
-    ) -> dict[int, Slice | RequestError]:
+    ) -> dict[int, Excerpt | RequestError]:
         """Fetch once from some leaders. The result omits the partitions that got neither records nor an error."""
         starts = {partition: offsets.start for partition, offsets in unread.items()}
-        results: dict[int, Slice | RequestError] = {}
+        results: dict[int, Excerpt | RequestError] = {}
         for response in await fetch_round(self._cluster, snapshot.topic, starts, unread, self._round_bytes):
             for partition, result in response.items():
                 if isinstance(result, Batches):
-                    results[partition] = _slice_of(snapshot, partition, unread[partition], result)
+                    results[partition] = _excerpt_of(snapshot, partition, unread[partition], result)
                 elif not isinstance(result, Empty):
                     results[partition] = result.error
         return results
@@ -265,7 +265,7 @@ class ProtocolSource:
                 results = await self._fetch_round(snapshot, {partition: range(offset, offset + 1)})
             except MissingRecordsError:
                 break
-            if isinstance(results.get(partition), Slice):
+            if isinstance(results.get(partition), Excerpt):
                 end = offset
             else:
                 last_unreadable = offset
@@ -273,7 +273,7 @@ class ProtocolSource:
         return range(unread.start, end)
 
 
-def _slice_of(snapshot: Snapshot, partition: int, unread: range, batches: Batches) -> Slice:
+def _excerpt_of(snapshot: Snapshot, partition: int, unread: range, batches: Batches) -> Excerpt:
     """Return the unread part of fetched batches. Raises MissingRecordsError if they have replaced lost records.
 
     The offsets were committed before the snapshot, so a later leader can have written them only after a truncation.
@@ -287,4 +287,4 @@ def _slice_of(snapshot: Snapshot, partition: int, unread: range, batches: Batche
         if is_epoch_known and header.leader_epoch > epoch:
             gap = Gap(range(max(header.base_offset, offsets.start), offsets.stop), Cause.TRUNCATED)
             raise MissingRecordsError(snapshot.topic, partition, gap, NEXT_STEPS[gap.cause])
-    return Slice(partition, batches.data, offsets, batches.aborts)
+    return Excerpt(partition, batches.data, offsets, batches.aborts)

@@ -1,7 +1,7 @@
 """The interface that the two sources of records, the brokers and the bucket, have in common.
 
 A read first takes a *snapshot*, which fixes the identity of the topic and the offsets of its partitions. It then receives
-*slices*, which are runs of undecoded batches together with the aborted transactions among them.
+*excerpts*, which are runs of undecoded batches together with the aborted transactions among them.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class Abort(NamedTuple):
     last_offset: int = UNTIL_MARKER
 
 
-class Slice(NamedTuple):
+class Excerpt(NamedTuple):
     """Consecutive batches of one partition."""
 
     partition: int
     data: Buffer
     """The batches as they are stored. The last one may be incomplete."""
     offsets: range
-    """The offsets to take from the batches, which may have others too. The partition's next slice continues at the end."""
+    """The offsets to take from the batches, which may have more. The partition's next excerpt starts at their end."""
     aborts: Sequence[Abort] = ()
     """The aborted transactions that overlap `offsets`."""
 
@@ -91,8 +91,8 @@ class Source(Protocol):
         """Return whether the topic is known to be compacted."""
         ...
 
-    def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
-        """Yield slices that cover the ranges, or raise MissingRecordsError.
+    def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Excerpt]:
+        """Yield excerpts that cover the ranges, or raise MissingRecordsError.
 
         The partitions take turns, so that the oldest records of each are read long before retention can delete them.
         """

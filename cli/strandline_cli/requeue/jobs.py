@@ -1,6 +1,6 @@
 """Reads a failed record from its original topic, so that `strandline groups requeue` can write it there again.
 
-When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a *letter* to a
+When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a letter to a
 dead-letter topic. A complete letter has a copy of the job. Other letters give little more than the job's partition and
 offset, and `JobReader` fetches the job from there.
 
@@ -21,7 +21,7 @@ from strandline_cli.errors import CommandError
 from strandline_cli.reading import gaps
 from strandline_cli.reading.committed import committed_batches
 from strandline_cli.reading.gaps import Cause, MissingRecordsError
-from strandline_cli.reading.source import Slice, Snapshot, Source
+from strandline_cli.reading.source import Excerpt, Snapshot, Source
 from strandline_cli.requeue.letters import Letter
 
 FETCH_BYTES: Final = 256 << 10
@@ -52,9 +52,9 @@ class _DecodedBatch(NamedTuple):
 class _Fetched(NamedTuple):
     """The result of one read from a partition of the queue."""
 
-    slice_: Slice
+    excerpt: Excerpt
     batches: list[tuple[BatchHeader, memoryview]]
-    """The committed batches of the slice, in order."""
+    """The committed batches of the excerpt, in order."""
 
 
 class JobReader:
@@ -108,7 +108,7 @@ class JobReader:
         """Return batches that cover the letter's offset. Raises CommandError and DecodeError."""
         partition, offset = letter.partition, letter.offset
         cached = self._fetched.get(partition)
-        if cached is not None and offset in cached.slice_.offsets:
+        if cached is not None and offset in cached.excerpt.offsets:
             return cached
         state = snapshot.partitions[partition]
         gap = gaps.first_gap(range(offset, offset + 1), state.extent)
@@ -121,17 +121,17 @@ class JobReader:
             )
         async with aclosing(
             self._source.read(snapshot, {partition: range(offset, state.stable_end)})
-        ) as slices:
-            slice_ = await anext(slices)
-        cached_bytes = sum(len(fetched.slice_.data) for fetched in self._fetched.values())
+        ) as excerpts:
+            excerpt = await anext(excerpts)
+        cached_bytes = sum(len(fetched.excerpt.data) for fetched in self._fetched.values())
         if cached_bytes > _MAX_CACHED_BYTES:
             self._fetched.clear()
-        self._fetched[partition] = _Fetched(slice_, list(committed_batches(slice_)))
+        self._fetched[partition] = _Fetched(excerpt, list(committed_batches(excerpt)))
         return self._fetched[partition]
 
     def _decode_batch_at(self, fetched: _Fetched, offset: int) -> _DecodedBatch:
         """Return the committed batch that spans an offset. Raises JobGoneError and DecodeError."""
-        last, partition = self._last_batch, fetched.slice_.partition
+        last, partition = self._last_batch, fetched.excerpt.partition
         if last is not None and last.partition == partition and _spans(last.header, offset):
             return last
         index = bisect_right(fetched.batches, offset, key=lambda batch: batch[0].next_offset)
@@ -142,8 +142,8 @@ class JobReader:
                     partition, header, {record.offset: record for record in iter_records(data)}
                 )
                 return self._last_batch
-        # No committed batch has the offset. The other batches of the slice show why.
-        if any(_spans(header, offset) for _, header in iter_batches(fetched.slice_.data)):
+        # No committed batch has the offset. The other batches of the excerpt show why.
+        if any(_spans(header, offset) for _, header in iter_batches(fetched.excerpt.data)):
             raise JobGoneError("its offset has an aborted record or a transaction marker")
         raise JobGoneError(_GONE_REASONS[Cause.COMPACTED])
 

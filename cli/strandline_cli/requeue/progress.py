@@ -1,6 +1,6 @@
 """Remembers how far `strandline groups requeue` has got, so that the next run does not write the same jobs again.
 
-The command reads *letters* from a dead-letter topic. Each letter names a failed record (a *job*) of a topic (the
+The command reads letters from a dead-letter topic. Each letter names a failed record (a *job*) of a topic (the
 *queue*) that a share group reads. The position in the dead-letter topic is stored as the committed offsets of a
 consumer group without members, the *progress group*. Each queue of a share group has its own progress group, because a
 run skips the letters of the other queues.

@@ -1,6 +1,6 @@
 """Runs `strandline groups requeue`, which gives the failed records of a share group another attempt.
 
-When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a *letter* to a
+When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a letter to a
 dead-letter topic. A run handles each partition of that topic in order:
 
 1. It reads the letters after the offset that the last run committed.
@@ -34,7 +34,7 @@ from strandline_cli.reading import gaps
 from strandline_cli.reading.committed import committed_batches
 from strandline_cli.reading.gaps import Cause, MissingRecordsError
 from strandline_cli.reading.protocol_source import ProtocolSource
-from strandline_cli.reading.source import Slice, Snapshot
+from strandline_cli.reading.source import Excerpt, Snapshot
 from strandline_cli.requeue.jobs import FETCH_BYTES, JobGoneError, JobReader
 from strandline_cli.requeue.letters import Letter, MalformedLetterError, parse_letter
 from strandline_cli.requeue.progress import Progress, progress_group
@@ -159,29 +159,29 @@ class _PartitionRun:
         """Handle the unread letters. Raises _BlockedError, and CommandError if a commit fails."""
         state = self._clients.snapshot.partitions[self._partition]
         while not self._stop_reason and self._position < state.stable_end:
-            slice_ = await self._fetch(range(self._position, state.stable_end))
-            if slice_ is not None:
-                await self._handle_slice(slice_)
+            excerpt = await self._fetch(range(self._position, state.stable_end))
+            if excerpt is not None:
+                await self._handle_excerpt(excerpt)
         if not self._stop_reason and self._position < state.extent.end:
             raise _BlockedError("an open transaction hides it; see: strandline transactions")
 
-    async def _fetch(self, unread: range) -> Slice | None:
+    async def _fetch(self, unread: range) -> Excerpt | None:
         """Return the next letters, or None after passing letters that were deleted. Raises _BlockedError."""
         snapshot = self._clients.snapshot
         try:
             gap = gaps.first_gap(unread, snapshot.partitions[self._partition].extent)
             if gap is not None:
                 raise MissingRecordsError(snapshot.topic, self._partition, gap, "see: strandline status")
-            async with aclosing(self._clients.letters.read(snapshot, {self._partition: unread})) as slices:
-                return await anext(slices)
+            async with aclosing(self._clients.letters.read(snapshot, {self._partition: unread})) as excerpts:
+                return await anext(excerpts)
         except CommandError as error:
             if not isinstance(error, MissingRecordsError) or error.gap.cause is not Cause.DELETED:
                 raise _BlockedError(error.message) from None
             self._skip_lost_letters(error.gap.offsets, "deleted by retention or DeleteRecords")
             return None
 
-    async def _handle_slice(self, slice_: Slice) -> None:
-        for record in self._records_in(slice_):
+    async def _handle_excerpt(self, excerpt: Excerpt) -> None:
+        for record in self._records_in(excerpt):
             # Transaction markers and aborted records may lie between the last letter and this one. The position skips
             # them first, so that it names this letter if the letter blocks the run.
             self._position = record.offset
@@ -192,20 +192,20 @@ class _PartitionRun:
                 await self._flush()
             if self._stop_reason:
                 return
-        self._position = slice_.offsets.stop
+        self._position = excerpt.offsets.stop
 
-    def _records_in(self, slice_: Slice) -> Iterator[Record]:
-        """Yield the committed records of a slice. Raises _BlockedError.
+    def _records_in(self, excerpt: Excerpt) -> Iterator[Record]:
+        """Yield the committed records of an excerpt. Raises _BlockedError.
 
         A restore or a mirror replaces records that it lacks with an empty batch that has no producer. The letters in
         such a batch are lost, so this method reports them and moves the position past them.
         """
         try:
-            for header, batch in committed_batches(slice_):
+            for header, batch in committed_batches(excerpt):
                 if header.record_count == 0 and header.producer_id == NO_PRODUCER_ID:
                     offsets = range(max(header.base_offset, self._position), header.next_offset)
                     self._skip_lost_letters(offsets, "left out by a restore or a mirror")
-                yield from (record for record in iter_records(batch) if record.offset in slice_.offsets)
+                yield from (record for record in iter_records(batch) if record.offset in excerpt.offsets)
         except DecodeError as error:
             raise _BlockedError(f"it cannot be decoded: {error}") from None
 

@@ -1,8 +1,8 @@
 """Chooses the old snapshots that a commit removes from an Iceberg table, and finds the files that only they used.
 
 Every commit adds a snapshot and rewrites the list of all snapshots, so their number must be limited. Removing a
-snapshot is called *expiring* it. Each snapshot has one *manifest list*, which names its *manifests*, which in turn name
-the data files. Snapshots share manifests, so a manifest may be deleted only when no remaining snapshot uses it.
+snapshot is called *expiring* it. Each snapshot has one *manifest list*, which names its *manifest files*, which in turn
+name the data files. Snapshots share manifests, so a manifest may be deleted only when no remaining snapshot uses it.
 
 The writer expires snapshots only from the oldest end of the history, whichever engine wrote them, and stops at the first
 one that a user protects (see `retention`). Skipping a snapshot would leave a *gap*:

@@ -33,7 +33,7 @@ from strandline_cli.kafka.errors import RequestError, result_of
 from strandline_cli.kafka.requests.configs import topic_settings
 from strandline_cli.kafka.requests.offsets import list_ranges, read_extents
 from strandline_cli.reading.fetch import Batches, Damaged, Empty, Failed, Fetched, fetch_round
-from strandline_cli.reading.source import Slice
+from strandline_cli.reading.source import Excerpt
 from strandline_cli.table import history, losses
 from strandline_cli.table.backlog import Backlog
 from strandline_cli.table.checkpoint import Checkpoint, Position
@@ -406,12 +406,12 @@ class Follower:
             # The table has no record of this partition, so it needs none of the tombstones that are already gone.
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         if isinstance(result, Batches):
-            slice_ = Slice(number, result.data, result.offsets, result.aborts)
-            loss = await self._find_loss(slice_, state.position, log.stable_end)
+            excerpt = Excerpt(number, result.data, result.offsets, result.aborts)
+            loss = await self._find_loss(excerpt, state.position, log.stable_end)
             if loss is not None:
                 self._losses.append(loss)
                 return
-            state.position = self.backlog.add(slice_, state.position)
+            state.position = self.backlog.add(excerpt, state.position)
         if not state.has_unfetched_records:
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         if isinstance(result, Batches) or not state.has_unfetched_records:
@@ -419,14 +419,14 @@ class Follower:
             # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             self._partitions[number] = self._partitions.pop(number)
 
-    async def _find_loss(self, slice_: Slice, position: Position, stable_end: int) -> losses.Loss | None:
-        """Return the first gap in a slice's offsets that is neither harmless compaction nor accepted by the spec."""
-        for hole in losses.find_holes(slice_):
-            if losses.is_accepted(slice_.partition, hole.offsets, self._spec.accepted_losses):
+    async def _find_loss(self, excerpt: Excerpt, position: Position, stable_end: int) -> losses.Loss | None:
+        """Return the first gap in an excerpt's offsets that is neither harmless compaction nor accepted by the spec."""
+        for hole in losses.find_holes(excerpt):
+            if losses.is_accepted(excerpt.partition, hole.offsets, self._spec.accepted_losses):
                 continue
             settings = await self._read_settings()
             now_ms = self._clock.now_ms()
-            loss = losses.judge_hole(slice_.partition, hole, stable_end, position, now_ms, settings)
+            loss = losses.judge_hole(excerpt.partition, hole, stable_end, position, now_ms, settings)
             if loss is not None:
                 return loss
         return None

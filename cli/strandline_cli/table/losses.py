@@ -7,7 +7,7 @@ The writer never skips such a *loss* silently. It *stalls*: it stops and reports
 - A restore or a mirror has left the records out, and has written an empty batch in their place.
 - Compaction may have removed a tombstone before the writer read it, so a deleted key would stay in the table.
 
-The last two appear as *holes*, which are offsets without a record within a *slice* (the batches that one fetch returned
+The last two appear as *holes*, which are offsets without a record within an excerpt (the batches that one fetch returned
 for a partition). Most holes are no loss, because compaction also removes values that later records have replaced.
 """
 
@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from strandline_broker.wire.batch import NO_PRODUCER_ID, iter_batches
 from strandline_cli.reading.gaps import Cause
 from strandline_cli.reading.history import may_lack_tombstones
-from strandline_cli.reading.source import Slice
+from strandline_cli.reading.source import Excerpt
 from strandline_cli.table.checkpoint import Position
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model.table import AcceptedLoss, TableReason
@@ -29,7 +29,7 @@ _MAX_LISTED: Final = 20
 
 
 class Hole(NamedTuple):
-    """Offsets of a slice of which some or all have no record."""
+    """Offsets of an excerpt of which some or all have no record."""
 
     offsets: range
     is_filler: bool
@@ -46,10 +46,10 @@ class Loss(NamedTuple):
     """Completes the sentence "The offsets ..."."""
 
 
-def find_holes(slice_: Slice) -> Iterator[Hole]:
-    """Yield the holes of a slice in their order."""
-    expected = slice_.offsets.start
-    for _, header in iter_batches(slice_.data):
+def find_holes(excerpt: Excerpt) -> Iterator[Hole]:
+    """Yield the holes of an excerpt in their order."""
+    expected = excerpt.offsets.start
+    for _, header in iter_batches(excerpt.data):
         if header.next_offset <= expected:
             continue
         if header.base_offset > expected:

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from strandline_broker.seams.clock import Clock
-from strandline_cli.export.rows import convert_slices
+from strandline_cli.export.rows import convert_excerpts
 from strandline_cli.reading.gaps import MissingRecordsError
 from strandline_cli.table import data_files, expiry
 from strandline_cli.table.backlog import Backlog
@@ -257,7 +257,7 @@ class Session:
         """Write all fetched records to the data files, and commit whenever the files are full."""
         backlog = self._follower.take_backlog()
         try:
-            for raw_rows in convert_slices(self._spec.topic, backlog.slices, _CHUNK_BYTES):
+            for raw_rows in convert_excerpts(self._spec.topic, backlog.excerpts, _CHUNK_BYTES):
                 self._write_chunk(raw_rows, backlog)
         except MissingRecordsError as error:
             self._commit()

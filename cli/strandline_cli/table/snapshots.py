@@ -1,6 +1,6 @@
 """Writes the metadata files of an Iceberg snapshot that appends data files.
 
-A snapshot has one *manifest list*, which names all its *manifests*, and each manifest names data files. `stage_append`
+A snapshot has one *manifest list*, which names all its *manifest files*, and each of those names data files. `stage_append`
 writes these files, but the snapshot becomes a part of the table only when the caller commits it.
 
 Each commit adds a manifest, so the list would grow with every commit. To prevent that, small manifests are merged. They

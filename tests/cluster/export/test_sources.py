@@ -85,20 +85,20 @@ class Place:
         async with self.open() as source:
             return await make_plan(source, Selection(topic, **selection))
 
-    async def read(self, plan, after_first_slice=None):
+    async def read(self, plan, after_first_excerpt=None):
         """Return the values as numbers."""
 
-        async def slices(source):
-            pending = after_first_slice
-            async with contextlib.aclosing(source.read(plan.snapshot, plan.ranges)) as all_slices:
-                async for slice_ in all_slices:
-                    yield slice_
+        async def excerpts(source):
+            pending = after_first_excerpt
+            async with contextlib.aclosing(source.read(plan.snapshot, plan.ranges)) as all_excerpts:
+                async for excerpt in all_excerpts:
+                    yield excerpt
                     if pending is not None:
                         await pending()
                         pending = None
 
         async with self.open() as source:
-            chunks = [chunk.rows async for chunk in to_chunks(TOPIC, slices(source))]
+            chunks = [chunk.rows async for chunk in to_chunks(TOPIC, excerpts(source))]
         return [int(value) for rows in chunks for value in rows["value"].to_pylist()]
 
     async def values(self, **selection):

@@ -8,7 +8,7 @@ from tests.harness.in_process import eventually, leads, run
 from tests.harness.mirrors import site
 
 from strandline_broker.wire.batch import iter_batches
-from strandline_cli.export.rows import convert_slices
+from strandline_cli.export.rows import convert_excerpts
 from strandline_cli.kafka.requests.configs import alter_settings
 from strandline_cli.table.checkpoint import Checkpoint, Position
 from strandline_cli.table.errors import ProblemError
@@ -34,7 +34,7 @@ async def read(follower, polls=10):
     for _ in range(polls):
         await follower.poll()
         await asyncio.sleep(0.5)
-    chunks = convert_slices(TOPIC, follower.take_backlog().slices, 1 << 20)
+    chunks = convert_excerpts(TOPIC, follower.take_backlog().excerpts, 1 << 20)
     return [value for rows in chunks for value in rows["value"].to_pylist()]
 
 
@@ -76,7 +76,7 @@ def test_reused_offsets_are_a_divergence(tmp_path, evidence, is_restarted):
             follower = follow(cluster, follower) if is_restarted else follower
             with pytest.raises(DivergedError):
                 await read(follower)
-            assert follower.backlog.slices == []
+            assert follower.backlog.excerpts == []
             assert await follower.agrees_with(agreeing)
 
     run(scenario())

@@ -12,15 +12,15 @@ from strandline_broker.wire.batch import Record, build_batch, build_end_txn_mark
 from strandline_broker.wire.compression import Compression
 from strandline_cli.export.rows import CHUNK_BYTES, to_chunks
 from strandline_cli.reading.gaps import MissingRecordsError
-from strandline_cli.reading.source import Abort, Slice, covered_offsets
+from strandline_cli.reading.source import Abort, Excerpt, covered_offsets
 
 NOW_MS = 1_700_000_000_000
 
 
-def chunks_of(*slices, chunk_bytes=CHUNK_BYTES):
+def chunks_of(*excerpts, chunk_bytes=CHUNK_BYTES):
     async def source():
-        for slice_ in slices:
-            yield slice_
+        for excerpt in excerpts:
+            yield excerpt
 
     async def collect():
         return [chunk.rows async for chunk in to_chunks("orders", source(), chunk_bytes)]
@@ -31,8 +31,8 @@ def chunks_of(*slices, chunk_bytes=CHUNK_BYTES):
     return chunks
 
 
-def column(name, *slices):
-    return [value for chunk in chunks_of(*slices) for value in chunk[name].to_pylist()]
+def column(name, *excerpts):
+    return [value for chunk in chunks_of(*excerpts) for value in chunk[name].to_pylist()]
 
 
 def transactional(offset, producer_id):
@@ -52,7 +52,7 @@ def test_every_record_keeps_its_own_fields_wherever_chunks_are_cut(chunk_bytes):
     def field():
         return rng.choice((None, b"", rng.randbytes(rng.randint(1, 200))))
 
-    slices, expected = [], []
+    excerpts, expected = [], []
     for partition, compression in enumerate(Compression):
         records = [
             Record(offset, NOW_MS - offset, field(), field(), (("ä", field()),) * rng.randrange(3))
@@ -60,10 +60,10 @@ def test_every_record_keeps_its_own_fields_wherever_chunks_are_cut(chunk_bytes):
         ]
         data = build_batch(records[:8], base_offset=100, compression=compression)
         data += build_batch(records[8:], base_offset=records[8].offset, compression=compression)
-        slices.append(Slice(partition, data + data[:70], range(records[3].offset, records[17].offset)))
+        excerpts.append(Excerpt(partition, data + data[:70], range(records[3].offset, records[17].offset)))
         expected += [(partition, record) for record in records[3:17]]
 
-    table = pa.Table.from_batches(chunks_of(*slices, chunk_bytes=chunk_bytes))
+    table = pa.Table.from_batches(chunks_of(*excerpts, chunk_bytes=chunk_bytes))
     times_us = table["timestamp"].cast(pa.int64()).to_pylist()
     actual = []
     for row, time_us in zip(table.drop_columns("timestamp").to_pylist(), times_us, strict=True):
@@ -76,7 +76,7 @@ def test_every_record_keeps_its_own_fields_wherever_chunks_are_cut(chunk_bytes):
 
 def test_a_batch_that_expands_beyond_a_chunk_is_cut():
     data = build_batch([Record(value=bytes(10_000))] * 100, compression=Compression.ZSTD)
-    chunks = chunks_of(Slice(0, data, range(100)), chunk_bytes=100_000)
+    chunks = chunks_of(Excerpt(0, data, range(100)), chunk_bytes=100_000)
     assert [len(chunk) for chunk in chunks] == [10] * 10
 
 
@@ -101,10 +101,10 @@ ABORTS = [Abort(7, 7, 8), Abort(0, 7, 2), Abort(1, 8, 6)]
 @pytest.mark.parametrize("start", range(11))
 def test_aborted_batches_and_markers_give_no_rows_after_any_seek(start):
     expected = [offset for offset in (3, 9) if offset >= start]
-    assert column("offset", Slice(0, LOG, range(start, 11), ABORTS)) == expected
+    assert column("offset", Excerpt(0, LOG, range(start, 11), ABORTS)) == expected
     # A Fetch response omits the ends, and the transactions that ended before the fetch offset.
     fetched = [Abort(abort.first_offset, abort.producer_id) for abort in ABORTS if abort.last_offset >= start]
-    assert column("offset", Slice(0, LOG, range(start, 11), fetched)) == expected
+    assert column("offset", Excerpt(0, LOG, range(start, 11), fetched)) == expected
 
 
 def test_timestamps_are_unknown_appended_or_out_of_range():
@@ -113,7 +113,7 @@ def test_timestamps_are_unknown_appended_or_out_of_range():
         build_batch([Record(offset, time_ms)], base_offset=offset) for offset, time_ms in enumerate(times_ms)
     )
     data += build_batch([Record(timestamp=5), Record(timestamp=6)], base_offset=3, log_append_time_ms=9)
-    (chunk,) = chunks_of(Slice(0, data, range(5)))
+    (chunk,) = chunks_of(Excerpt(0, data, range(5)))
     assert chunk["timestamp"].cast(pa.int64()).to_pylist() == [None, 0, None, 9000, 9000]
     assert chunk["error"].to_pylist() == [
         None,
@@ -127,7 +127,7 @@ def test_timestamps_are_unknown_appended_or_out_of_range():
 def test_a_header_name_that_is_not_utf_8_does_not_fail_the_chunk():
     name = b"a\xff".decode(errors="surrogateescape")
     data = build_batch([Record(headers=((name, b"1"), ("b", None)))])
-    assert column("headers", Slice(0, data, range(1))) == [
+    assert column("headers", Excerpt(0, data, range(1))) == [
         [{"name": "a\ufffd", "value": b"1"}, {"name": "b", "value": None}]
     ]
 
@@ -135,17 +135,17 @@ def test_a_header_name_that_is_not_utf_8_does_not_fail_the_chunk():
 def test_a_damaged_or_malformed_batch_is_an_error():
     first, second = build_batch([Record(value=b"a")]), build_batch([Record(value=b"b")], base_offset=1)
     with pytest.raises(MissingRecordsError, match=r"offsets 1 to 1 of orders-0 .* fails its checksum"):
-        chunks_of(Slice(0, first + second[:-2] + b"c\0", range(2)))
+        chunks_of(Excerpt(0, first + second[:-2] + b"c\0", range(2)))
     with pytest.raises(MissingRecordsError, match="fewer records"):
-        chunks_of(Slice(0, raw_batch(raw_record(), 2, NOW_MS), range(2)))
+        chunks_of(Excerpt(0, raw_batch(raw_record(), 2, NOW_MS), range(2)))
 
 
 def test_the_error_omits_the_intact_batches_after_an_unreadable_one():
     first, second, third = (build_batch([Record(value=b"a")], base_offset=offset) for offset in range(3))
     with pytest.raises(MissingRecordsError, match="offsets 1 to 1 of"):
-        chunks_of(Slice(0, first + second[:-2] + b"c\0" + third, range(3)))
+        chunks_of(Excerpt(0, first + second[:-2] + b"c\0" + third, range(3)))
     with pytest.raises(MissingRecordsError, match="offsets 0 to 1 of"):
-        chunks_of(Slice(0, raw_batch(raw_record(), 2, NOW_MS) + third, range(3)))
+        chunks_of(Excerpt(0, raw_batch(raw_record(), 2, NOW_MS) + third, range(3)))
 
 
 def test_only_complete_batches_of_the_current_format_cover_offsets():

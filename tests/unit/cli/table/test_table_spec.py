@@ -7,7 +7,7 @@ from tests.harness.tables import spec_of
 
 from strandline_broker.wire.batch import Record, build_batch, read_header
 from strandline_cli.reading.history import Comparison
-from strandline_cli.reading.source import Slice
+from strandline_cli.reading.source import Excerpt
 from strandline_cli.table import history, losses
 from strandline_cli.table.checkpoint import BatchDigest, Position
 from strandline_cluster.model.table import AcceptedLoss, TableReason, TableSpecError
@@ -49,7 +49,7 @@ def test_accepted_ranges_must_cover_a_loss_together():
 
 def test_a_filler_is_a_loss_unless_the_topic_is_compacted():
     data = build_batch([Record(value=b"a")]) + build_batch([], base_offset=1, last_offset=4)
-    (hole,) = losses.find_holes(Slice(0, data, range(5)))
+    (hole,) = losses.find_holes(Excerpt(0, data, range(5)))
 
     def judge(policy):
         return losses.judge_hole(
