@@ -12,6 +12,7 @@ from tests.lint.repository import Repository
 RULES = (
     source_rules.loose_modules,
     source_rules.banned_words,
+    source_rules.redefined_terms,
     source_rules.private_members,
     source_rules.tls_contexts,
     source_rules.repeated_requests,

@@ -47,6 +47,19 @@ def banned_words(repository: Repository) -> Iterator[Finding]:
                 yield Finding(file.path, line, f"banned word {match[0]}: finish the work or use another term")
 
 
+def redefined_terms(repository: Repository) -> Iterator[Finding]:
+    """Italics mark a definition, and the terms that many modules share are defined only in the design."""
+    design = (repository.root / "docs/design.md").read_text(encoding="utf-8")
+    glossary = design.split("| term | meaning |\n")[1].partition("\n\n")[0]
+    terms = re.findall(r"^\| ([a-z ]+) \|", glossary, re.MULTILINE)
+    any_term = "|".join(terms).replace(" ", r"\s+")
+    definition = re.compile(rf"\*({any_term})(e?s)?\*(?!\*)", re.IGNORECASE)
+    for file in repository.sources:
+        for match in definition.finditer(file.text):
+            message = f"docs/design.md defines {match[1]!r}: remove this definition, or choose another word"
+            yield Finding(file.path, file.line_at(match.start()), message)
+
+
 def private_members(repository: Repository) -> Iterator[Finding]:
     """The command line uses no private member of a library, because such members may change in any release."""
     for file in repository.sources:

@@ -33,6 +33,14 @@ def test_banned_words(check):
     assert check(source_rules.banned_words, {"tests/a.py": text}) == ["tests/a.py:4"]
 
 
+def test_redefined_terms(check):
+    files = {
+        "docs/design.md": "| term | meaning |\n|---|---|\n| view | a |\n| share state | b |\n\n| round | c |\n",
+        f"{PACKAGE}/a.py": "A view, a *round*, a *saved view*, **Views**, f(*view)\n*Views*\n*share\n  state*\n",
+    }
+    assert check(source_rules.redefined_terms, files) == [f"{PACKAGE}/a.py:2", f"{PACKAGE}/a.py:3"]
+
+
 def test_private_members(check):
     folder = "cli/strandline_cli/client/admin"
     text = "self._client.close()\nrow._replace(a=KafkaError._SSL)\nself._client._manager\n"
