@@ -13,11 +13,19 @@ from benchmarks.experiment import Values, percentile
 from benchmarks.kafka_jars import TOOLS, compile_program, java_command
 from benchmarks.load import LoadError
 
-# The optimizing compiler would compete with the brokers for minutes. A large young generation makes collections rare.
+# The optimizing compiler would compete with the brokers for minutes, so it compiles only the ciphers. Without it, they do
+# not use the processor's AES instructions, and TLS costs the clients over 30 s/GB.
+_COMPILER = (
+    "-XX:+UnlockDiagnosticVMOptions",
+    f"-XX:CompilerDirectivesFile={TOOLS.with_name('compiler.json')}",
+    "-XX:-DisplayVMOutput",  # the JVM would report the directives among the results
+)
+# A large young generation makes collections rare.
 # With the default metaspace, loading classes causes a full collection, which pauses all clients for 100 ms.
 _JVM = (
     *("-Xms1G", "-Xmx1G", "-Xmn768M", "-XX:MetaspaceSize=256M"),
-    *("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:+AlwaysPreTouch"),
+    *("-XX:+UseSerialGC", "-XX:+AlwaysPreTouch"),
+    *_COMPILER,
 )
 
 
