@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -45,6 +46,7 @@ SHARE: Final = "share"
 """The type of a share group."""
 DEAD: Final = "dead"
 """The state of a group that does not exist."""
+_LOAD_RETRY_S: Final = 0.2
 _LIST_TIMEOUT_S: Final = 5.0
 """How long `list_other_groups` waits for each broker."""
 
@@ -191,12 +193,12 @@ def describe_groups(
 
     if not names:
         return {}
-    futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S)
+    futures = _describe_when_loaded(admin, names)
     moved = [name for name, future in futures.items() if is_error(future, KafkaError.NOT_COORDINATOR)]
     if moved:
         # If no new client can connect, only the moved groups fail, with their first error.
         with contextlib.suppress(click.ClickException):
-            futures |= reconnect().describe_consumer_groups(moved, request_timeout=TIMEOUT_S)
+            futures |= _describe_when_loaded(reconnect(), moved)
     return {
         name: _group_from_description(result)
         for name, result in results_of(futures, skip_failed=skip_failed).items()
@@ -206,6 +208,22 @@ def describe_groups(
 def request_deletion(admin: AdminClient, names: Sequence[str]) -> Mapping[str, Future[None]]:
     """Delete groups of any type, and return a future for each name."""
     return admin.delete_consumer_groups(list(names), request_timeout=TIMEOUT_S)
+
+
+def _describe_when_loaded(admin: AdminClient, names: Collection[str]) -> dict[str, Future[Any]]:
+    """Request descriptions, and retry while a new coordinator loads its groups, which librdkafka does not do."""
+    from confluent_kafka import KafkaError
+
+    futures: dict[str, Future[Any]] = {}
+    pending, deadline = list(names), time.monotonic() + TIMEOUT_S
+    while True:
+        futures |= admin.describe_consumer_groups(pending, request_timeout=TIMEOUT_S)
+        pending = [
+            name for name in pending if is_error(futures[name], KafkaError.COORDINATOR_LOAD_IN_PROGRESS)
+        ]
+        if not pending or time.monotonic() >= deadline:
+            return futures
+        time.sleep(_LOAD_RETRY_S)
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
