@@ -20,6 +20,7 @@ from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.browser
 BROWSER_ZONE = timezone(timedelta(hours=9))
+NO_FINDINGS = {"findings": [], "unknown": [], "secondsLeft": None}
 
 
 def run_groups(*words):
@@ -340,7 +341,7 @@ def test_epoch_seconds_are_a_time_and_never_an_offset(console: Page) -> None:
 
 
 def test_a_lag_with_an_unknown_part_is_unknown(console: Page) -> None:
-    group = {"name": "partly", "type": "classic", "state": "empty"}
+    group = {"name": "partly", "type": "classic", "state": "empty", "diagnosis": NO_FINDINGS}
     partitions = [
         {
             "topic": "orders",
@@ -388,7 +389,7 @@ def test_skipped_records_come_with_their_reset(console: Page) -> None:
     partition = {"topic": "orders", "partition": 0, "committed": 510, "end": 510, "lag": 0, "members": []}
     partitions = [{**partition, "lost": 10, "skipped": 490, "recoverFrom": 20}]
     group = {"name": "it's", "type": "classic", "state": "empty", "members": [], "partitions": partitions}
-    console.route("**/v1/group?*", lambda route: route.fulfill(json=group))
+    console.route("**/v1/group?*", lambda route: route.fulfill(json={**group, "diagnosis": NO_FINDINGS}))
     visit(console, "groups/late")
     expect(console.get_by_role("columnheader", name="Skipped")).to_be_visible()
     reset = "strandline groups reset 'it'\\''s' --topic orders --partition 0 --to 20"

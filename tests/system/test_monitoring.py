@@ -16,7 +16,7 @@ import yaml
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.group_requests import FAST, ask, commit_body, configure, coordinates, rows
+from tests.harness.group_requests import FAST, ConsumerMember, ask, commit_body, configure, coordinates, rows
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 
@@ -24,6 +24,7 @@ from strandline_broker import limits
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
+from strandline_broker.share.failures import ExpiredLocks
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.restore_points import points_of
 from strandline_operator.controller.topics.pending_retention import Delay
@@ -87,7 +88,9 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             await client.ask(ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}))
             answer = await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: 0}))
             assert rows(answer) == [(0, ErrorCode.NONE)]
+            await ConsumerMember("member").beat(client)
             await client.close()
+            broker.expired_locks = lambda: {"workers": {("t", 0): ExpiredLocks(1, 1, 0, 30_000)}}
             await until(lambda: points_of(broker.view.state).interval_ms)
             broker.transaction_watch.hanging = (HangingTransaction("t", UUID(int=1), 0, 7, 5, 9, 1000.0),)
             broker.slowness.peer_delays_s = lambda: {"1": 0.001}  # a single broker has no peer
