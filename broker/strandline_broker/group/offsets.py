@@ -685,10 +685,13 @@ def _is_expired(group: Group, value: OffsetValue, out: Outbox) -> bool:
 
 
 def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
-    """Delete a group's expired offsets, and return whether the group has no offsets left.
+    """Delete a group's expired offsets and join offsets, and return whether the group has no offsets left.
 
     `limit` keeps the batch small: deletion stops when `out` has that many records. The caller must then call again.
     """
+    for key, value in list(offsets.join_offsets.of_group(group.group_id).items()):
+        if not group.is_subscribed_to(key.topic) and _is_expired(group, value, out):
+            offsets.drop_join_offset(key)
     has_deleted_all = True
     for key in offsets.keys_of_group(group.group_id):
         if len(out.effects.records) < limit and _should_expire(group, offsets, key, out):

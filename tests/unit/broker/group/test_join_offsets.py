@@ -12,7 +12,7 @@ from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import DeletedTopics
 from strandline_broker.group.records import OffsetKey, OffsetValue, encode_offset_key, encode_offset_value
 from strandline_broker.group.requests import DeleteOffsetsRequest, TopicPartitions
-from strandline_broker.group.shard import GroupShard
+from strandline_broker.group.shard import EXPIRY, GroupShard
 
 KEY, TOPIC_ID = OffsetKey("g", "t", 0), UUID(int=1)
 JOIN_KEY = bytes.fromhex("2712 000167 000174 00000000")
@@ -71,3 +71,14 @@ def test_deleting_the_offsets_of_a_topic_deletes_its_join_offsets():
     effects = shard.delete_offsets("ticket", DeleteOffsetsRequest("g", (TopicPartitions("t", (1,)),)), 0)
     shard.append_committed(effects.token, 0)
     assert shard.positions("g") == {}
+
+
+def test_a_join_offset_expires_although_its_group_commits_elsewhere():
+    retention_ms = GroupConfig().offsets_retention_ms
+    recent = encode_offset_value(value(7)._replace(commit_timestamp_ms=retention_ms))
+    shard = load(JOIN, (encode_offset_key("g", "t", 1), recent))
+    shard.on_timer(EXPIRY, retention_ms // 2)
+    assert shard.positions("g") == {"t": {0: 50, 1: 7}}
+    shard.on_timer(EXPIRY, retention_ms)
+    assert shard.positions("g") == {"t": {1: 7}}
+    assert shard.store_join_offsets(9, 0).records == [(JOIN_KEY, None)]
