@@ -87,6 +87,8 @@ class ActivityWatcher:
         # The groups with a new assignment. The dict serves as an ordered set.
         self._newly_assigned: dict[str, None] = {}
         self._has_work = asyncio.Event()
+        # The wall-clock time of the last readings. A join offset from after that time belongs to a new assignment.
+        self._last_readings_ms = clock.now_ms()
 
     def note_assignment(self, group_id: str) -> None:
         """Note a group's join offsets without waiting for the next round."""
@@ -212,14 +214,26 @@ class ActivityWatcher:
             if position is None or end is None:
                 continue
             has_commit = entry.shard.join_offsets.get(key) is None
-            reading = Reading(member_id, max(position.offset, 0), has_commit, end.offset)
             previous = self._trackers.get(key.group_id, {}).get(entry.partition)
+            offset = position.offset if has_commit else self._member_start(position, previous, end.offset)
+            reading = Reading(member_id, max(offset, 0), has_commit, end.offset)
             tracker = track(previous, reading, self._monotonic_ms())
             trackers.setdefault(key.group_id, {})[entry.partition] = tracker
             if tracker.count_from is not None and len(to_count) < _MAX_COUNTS:
                 to_count[tracker] = Query(key.topic, key.partition, COUNT_FROM - tracker.count_from)
         self._trackers = trackers
+        self._last_readings_ms = self._clock.now_ms()
         return to_count
+
+    def _member_start(self, join_offset: OffsetValue, tracker: PartitionTracker | None, end: int) -> int:
+        """Return the offset from which a member without a commit must read, whatever its `auto.offset.reset` is.
+
+        An old join offset may be from an earlier member. If this member has started at the end, it never gets the records
+        in between.
+        """
+        if tracker is not None:
+            return tracker.reading.offset
+        return join_offset.offset if join_offset.commit_timestamp_ms >= self._last_readings_ms else end
 
 
 def _end_query(key: OffsetKey) -> Query:

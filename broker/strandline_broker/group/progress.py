@@ -26,7 +26,7 @@ class Reading(NamedTuple):
 
     member_id: str
     offset: int
-    """The committed offset or, before the first commit, the partition's end when it was first assigned."""
+    """The committed offset or, before the first commit, the partition's end when the member received it."""
     has_commit: bool
     end: int
 
@@ -50,6 +50,8 @@ class PartitionActivity(NamedTuple):
     """How long records had waited when the offset last moved, or None if it has not moved."""
     backlog_commit_age_ms: int | None
     """The time since the member last committed a part of a backlog, or None if it has not done so."""
+    longest_commit_gap_ms: int
+    """The highest `commit_gap_ms` of this member, or 0 if the offset has not moved."""
 
 
 class _Totals(NamedTuple):
@@ -69,7 +71,9 @@ class PartitionTracker:
         # The ends at the last `_BACKLOG_READINGS` readings, oldest first.
         self._recent_ends = [reading.end]
         self._waiting_since_ms = now_ms if reading.offset < reading.end else None
+        self._first_reading_ms = now_ms
         self._commit_gap_ms: int | None = None
+        self._longest_commit_gap_ms = 0
         self._backlog_commit_ms: int | None = None
         # What `note_count` has learned about the offsets after the current one.
         self._empty_until = 0
@@ -78,6 +82,9 @@ class PartitionTracker:
     def add(self, reading: Reading, now_ms: int) -> None:
         """Add the next reading of the same member."""
         previous, self.reading = self.reading, reading
+        if reading.offset < previous.offset and not previous.has_commit:
+            # The first commit reveals that the member has had a backlog from the start.
+            self._waiting_since_ms = self._first_reading_ms
         if reading.offset != previous.offset or reading.has_commit != previous.has_commit:
             self._note_commit(min(previous.offset, reading.offset), now_ms)
         if reading.end <= max(reading.offset, self._empty_until):
@@ -96,6 +103,7 @@ class PartitionTracker:
 
     def _note_commit(self, from_offset: int, now_ms: int) -> None:
         self._commit_gap_ms = self._waiting_ms + now_ms - self._totals.time_ms
+        self._longest_commit_gap_ms = max(self._longest_commit_gap_ms, self._commit_gap_ms)
         if from_offset < self._recent_ends[0]:
             self._backlog_commit_ms = now_ms
         self._waiting_since_ms = None
@@ -138,6 +146,7 @@ class PartitionTracker:
             waiting_ms=self._waiting_ms,
             commit_gap_ms=self._commit_gap_ms,
             backlog_commit_age_ms=None if backlog_commit_ms is None else last.time_ms - backlog_commit_ms,
+            longest_commit_gap_ms=self._longest_commit_gap_ms,
         )
 
 

@@ -163,3 +163,24 @@ def test_expired_locks_are_reported_for_their_group(tmp_path):
             assert expired_in_share_groups(jobs.broker) == {("g", TOPIC): 5}
 
     run(scenario())
+
+
+def test_without_a_commit_only_the_records_since_a_members_start_wait_for_it(play):
+    """With `auto.offset.reset=latest`, a restarted consumer begins after the join offset, and has nothing to commit."""
+
+    async def are_waiting(shop):
+        await asyncio.sleep(16)
+        report = await activity(await shop.connect())
+        return {report.partitions[TOPIC, index].waiting_ms > 0 for index in INDEXES}
+
+    async def scenario(shop):
+        await join_and_append(shop)
+        assert await are_waiting(shop) == {True}
+        await shop.leave()
+        await asyncio.sleep(6)
+        await shop.join()
+        assert await are_waiting(shop) == {False}
+        await shop.append(lambda partition: write(partition, [b"next"]))
+        assert await are_waiting(shop) == {True}
+
+    play(scenario)

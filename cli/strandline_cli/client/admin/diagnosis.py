@@ -32,6 +32,8 @@ from strandline_cluster.wording import plural
 
 OBSERVATION_MS: Final = 30_000
 """How long a member is observed before it is called stuck or slow. Clients commit every five seconds by default."""
+_MAX_POLL_INTERVAL_MS: Final = 300_000
+"""With default settings, a working consumer may take this long for the records of one poll, and commits only afterwards."""
 _SLOWER_FACTOR: Final = 3
 """A member is slow if its peers are this many times faster."""
 _MIN_SLOW_BACKLOG_S: Final = 60
@@ -169,8 +171,13 @@ class _Workload:
 
     @property
     def commit_interval_ms(self) -> int:
-        """The time between the member's commits, or 0 if it has not committed."""
-        return min(filter(None, (part.commit_gap_ms for part in self.activities.values())), default=0)
+        """The time between the member's commits, or 0 if it has not committed.
+
+        Partitions that have advanced in the window take precedence, because the gap of an idle partition is outdated.
+        """
+        parts = self.activities.values()
+        advancing = [part for part in parts if part.consumed]
+        return min(filter(None, (part.commit_gap_ms for part in advancing or parts)), default=0)
 
     @property
     def window_ms(self) -> int:
@@ -271,7 +278,11 @@ def _is_backlogged(workload: _Workload) -> bool:
 
 
 def _stuck_after_ms(workload: _Workload) -> int:
-    return max(OBSERVATION_MS, 2 * workload.commit_interval_ms)
+    """Return how long records may wait. The last gap is too short if its records arrived just before a periodic commit."""
+    longest_gap_ms = max(part.longest_commit_gap_ms for part in workload.activities.values())
+    return max(
+        OBSERVATION_MS, 2 * workload.commit_interval_ms, min(2 * longest_gap_ms, _MAX_POLL_INTERVAL_MS)
+    )
 
 
 def _is_busy_with_backlog(workload: _Workload) -> bool:
@@ -301,10 +312,10 @@ def _stuck_partitions(workload: _Workload, stable_offsets: Mapping[Partition, in
 
 def _stuck_finding(kind: Kind, workload: _Workload, rows: Sequence[PartitionLag]) -> Finding:
     member, partitions = workload.member, [row.key for row in rows]
-    waited = _period(min(workload.activities[partition].waiting_ms for partition in partitions))
+    waited_ms = min(workload.activities[partition].waiting_ms for partition in partitions)
     message = (
-        f"{_name_client(member.client_id, member.host)} has not advanced in {name_partitions(partitions)} for {waited}, "
-        f"with a lag of {sum(row.lag or 0 for row in rows):,}."
+        f"{_name_client(member.client_id, member.host)} has not advanced in {name_partitions(partitions)} "
+        f"for {_period(waited_ms)}, with a lag of {sum(row.lag or 0 for row in rows):,}."
     )
     if kind is Kind.OPEN_TRANSACTION:
         advice = (
@@ -314,6 +325,8 @@ def _stuck_finding(kind: Kind, workload: _Workload, rows: Sequence[PartitionLag]
         advice = (
             "Check its log for a failing record or a hanging call. The next record need not be the cause."
         )
+        if waited_ms < _MAX_POLL_INTERVAL_MS:
+            advice += " The member may only commit rarely, so check again in a few minutes."
     return Finding(kind, message, advice, member.member_id, partitions)
 
 

@@ -66,6 +66,29 @@ def test_a_partition_is_stuck_although_its_member_keeps_up_elsewhere(offsets):
     assert (finding.kind, finding.partitions) == (Kind.STUCK_PARTITION, [("t", 1)])
 
 
+RARE_COMMITS = {
+    "polls of 50 seconds beside an idle partition": [
+        ("a", lambda now: (min(now, 5), min(now, 5))),
+        ("a", lambda now: (500 * (now // 50), 100_000 + 8 * now)),
+    ],
+    "occasional records and a commit every minute": [("a", lambda now: ((now - now % 60) // 85, now // 85))],
+}
+
+
+@pytest.mark.parametrize("name", RARE_COMMITS)
+def test_a_member_that_is_known_to_commit_rarely_has_no_finding(name):
+    diagnoses = history(*RARE_COMMITS[name], seconds=1200)
+    after_two_minutes = diagnoses[24:]
+    assert [causes(diagnosis) for diagnosis in after_two_minutes if diagnosis.findings] == []
+
+
+def test_a_long_pause_in_the_past_delays_a_finding_by_at_most_five_minutes():
+    diagnoses = history(("a", lambda now: (min(max(now, 1000), 1100), 9000)), seconds=1400)
+    assert "may only commit rarely" in diagnoses[7].findings[0].advice
+    assert causes(diagnoses[-1]) == [(Kind.STUCK_PARTITION, "a")]
+    assert "may only commit rarely" not in diagnoses[-1].findings[0].advice
+
+
 def test_an_open_transaction_is_not_blamed_on_a_record():
     assert causes(history(("a", backlog(0)), stable_offsets={("t", 0): 0})[-1]) == [
         (Kind.OPEN_TRANSACTION, "a")
