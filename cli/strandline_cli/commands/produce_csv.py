@@ -41,6 +41,13 @@ _SAMPLE_LINES: Final = 30
 _SAMPLE_CHARACTERS: Final = 1 << 20
 _NUMBER: Final = re.compile(r"[-+]?\d[\d.,]*")
 _YEAR: Final = re.compile(r"(19|20)\d\d")
+_VALUE_KINDS: Final = {
+    "year": _YEAR,
+    "boolean": re.compile(r"true|false", re.IGNORECASE),
+    "email address": re.compile(r"[^@\s]+@[^@\s]+"),
+    "URL": re.compile(r"https?://\S+"),
+    "UUID or hash": re.compile(r"[0-9a-fA-F-]{32,}"),
+}
 _UNIT: Final = re.compile(r"[$€£¥%]|°[CF]|kg|[kcm]m|ms|EUR|USD|GBP|\([^\d]+\)|\[[^\d]+\]")
 _TOTAL: Final = re.compile(r"((grand )?totals?|sum):?", re.IGNORECASE)
 _JSON_START: Final = re.compile(r'\s*(\[\s*[\[{"]|\{\s*")')
@@ -82,10 +89,12 @@ def read_csv(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, by
             del sample[0]
         else:
             delimiter = _detect_delimiter(sample)
-        header_number = _find_header(_sample_rows(sample, delimiter))
+        sample_rows = _sample_rows(sample, delimiter)
+        header_number = _find_header(sample_rows)
         rows = _parse(chain(sample, lines), delimiter, is_spaced=_is_spaced(sample, delimiter))
         for row in rows:
             if row.number >= header_number:
+                _check_header(row, [later for later in sample_rows if later.number > row.number])
                 yield from _records(row, rows)
                 return
             warn(f"row {row.number} is skipped as a title: {''.join(row.names)[:60]}")
@@ -218,14 +227,32 @@ def _records(header: _Row, rows: Iterable[_Row]) -> Iterator[tuple[int, bytes]]:
         warn(f"row {last_row.number} looks like a row of totals, but was sent like any other row")
 
 
-def _column_names(header: _Row) -> list[str]:
-    """Return the header's names, up to the last column that has one. Raises InputError."""
+def _check_header(header: _Row, later_rows: Sequence[_Row]) -> None:
+    """Raise InputError if the header looks like data: it has a number, or a cell with the form of all cells below it."""
+    advice = "begin the file with a header that names every column"
     if header.numbers:
         raise InputError(
-            f"has the number {header.numbers[0]} instead of a column's name; begin the file with a header that names "
-            "every column",
-            header.number,
+            f"has the number {header.numbers[0]} instead of a column's name; {advice}", header.number
         )
+    for name, *cells in zip_longest(header.names, *(row.names for row in later_rows), fillvalue=""):
+        form = _form_of(name)
+        if form is not None and {_form_of(cell) for cell in cells if cell} == {form}:
+            raise InputError(
+                f"has the value {name[:60]!r} instead of a column's name; {advice}", header.number
+            )
+
+
+def _form_of(cell: str) -> str | None:
+    """Return what similar values have in common, such as `0-0-0` for dates. Return None for plain text."""
+    for kind, pattern in _VALUE_KINDS.items():
+        if pattern.fullmatch(cell):
+            return kind
+    form, number_count = re.subn(r"\d+", "0", cell)
+    return form if number_count else None
+
+
+def _column_names(header: _Row) -> list[str]:
+    """Return the header's names, up to the last column that has one. Raises InputError."""
     names = header.names
     while not names[-1]:
         names.pop()
