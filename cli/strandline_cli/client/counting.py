@@ -33,6 +33,7 @@ from strandline_cli.client.positions import (
     resolve,
 )
 from strandline_cli.client.results import NoResponseError, is_end
+from strandline_cli.text import note
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -248,12 +249,13 @@ def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Parti
 
 
 def sample_counts(
-    target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
+    target: Target, admin: AdminClient, ranges: Mapping[Partition, range], compacted_topics: Collection[str]
 ) -> dict[Partition, int]:
     """Return the number of records in each range, and download little. Raises ClickException.
 
     Most topics have a record at every offset, so reading them only confirms the length of the range. A topic is therefore
-    read beyond `_SAMPLE_BYTES` only if an offset without a record was found. Offsets that are not read count as records.
+    read beyond `_SAMPLE_BYTES` only if it is compacted, or an offset without a record was found at its start or its end.
+    Offsets that are not read count as records, and a note names the topics with such offsets.
     """
     readable_topics = permitted_topics(admin, {topic for topic, _ in ranges}, "READ")
     readable = [(topic, number) for topic, number in ranges if topic in readable_topics]
@@ -261,34 +263,67 @@ def sample_counts(
         partition: range(ranges[partition].start, min(ranges[partition].stop, stable_offset))
         for partition, stable_offset in known_offsets(admin, readable, "latest", committed=True).items()
     }
-    sample = _Sample(ranges)
+    sample = _Sample(ranges, compacted_topics)
     if not stable_ranges:
         return sample.record_counts
     with target.consumer(_SAMPLE_SETTINGS) as consumer:
         try:
+            sample.expect_gaps(_topics_ending_in_gap(consumer, stable_ranges))
             for partition in _scan(
                 consumer, stable_ranges, sample.add, _LAG_TIMEOUT_S, stops_whole_topic=True
             ):
                 sample.skip_to(partition, stable_ranges[partition].stop)
         except click.ClickException as error:
             click.echo(f"warning: counts may include transaction markers: {error.message}", err=True)
+    if names := ", ".join(sample.unfinished_topics(stable_ranges)):
+        note(
+            f"the record count is an upper limit for {names}; `strandline topics describe` reads more records"
+        )
     return sample.record_counts
+
+
+def _topics_ending_in_gap(consumer: Consumer, ranges: Mapping[Partition, range]) -> set[str]:
+    """Return the topics whose longest range has no record at its last offset, as after a transaction."""
+    longest_by_topic = {}
+    for topic, number in sorted(ranges, key=lambda partition: len(ranges[partition])):
+        longest_by_topic[topic] = (topic, number)
+    last_offsets = {partition: ranges[partition][-1:] for partition in longest_by_topic.values()}
+    topics = set(longest_by_topic)
+
+    def visit(partition: Partition, _offset: int, _message: Message) -> bool:
+        topic, _ = partition
+        topics.discard(topic)
+        return False
+
+    list(_scan(consumer, last_offsets, visit, _LAG_TIMEOUT_S))
+    return topics
 
 
 class _Sample:
     """What `sample_counts` has read so far."""
 
-    def __init__(self, ranges: Mapping[Partition, range]) -> None:
+    def __init__(self, ranges: Mapping[Partition, range], compacted_topics: Collection[str]) -> None:
         self.record_counts = {partition: len(offsets) for partition, offsets in ranges.items()}
         """The length of each range, minus the offsets that were found to have no record."""
         self._next_offsets = {partition: offsets.start for partition, offsets in ranges.items()}
-        self._topics_with_gaps: set[str] = set()
+        self._topics_with_gaps = set(compacted_topics)
         self._bytes_by_topic: Counter[str] = Counter()
         self._bytes_left = _LAG_BYTES
         # Each topic may read a share of `_LAG_RECORDS` for each of its partitions.
         self._records_left: Counter[str] = Counter()
         for topic, _ in ranges:
             self._records_left[topic] += max(_LAG_RECORDS // len(ranges), 1)
+
+    def expect_gaps(self, topics: Collection[str]) -> None:
+        """Read these topics beyond `_SAMPLE_BYTES`."""
+        self._topics_with_gaps.update(topics)
+
+    def unfinished_topics(self, ranges: Mapping[Partition, range]) -> list[str]:
+        """Return the topics with a range that was not read to its end, in order."""
+        unfinished = (
+            partition for partition, offsets in ranges.items() if self._next_offsets[partition] < offsets.stop
+        )
+        return sorted({topic for topic, _ in unfinished})
 
     def skip_to(self, partition: Partition, offset: int) -> None:
         """Note that there is no record between the last one that was read and `offset`."""

@@ -193,9 +193,31 @@ def test_a_list_reads_a_large_topic_only_if_its_offsets_have_gaps(run, server, m
         return add(sample, partition, offset, message)
 
     monkeypatch.setattr(counting._Sample, "add", add_and_note)
-    assert [line.split()[-1] for line in run("topics list large marked").splitlines()] == [
-        "RECORDS",
-        "30",
-        "10",
-    ]
+    remark, *table = run("topics list large marked").splitlines()
+    assert "upper limit for large;" in remark
+    assert [line.split()[-1] for line in table] == ["RECORDS", "30", "10"]
     assert topics_read.count("large") == 6
+
+
+@pytest.mark.parametrize(("ending", "count"), [("commit", "15"), ("abort", "10")])
+def test_a_list_is_exact_if_the_first_gap_follows_the_sample(run, server, ending, count):
+    run(f"topics create {ending} -p 1")
+    producer = Producer({"bootstrap.servers": server, "transactional.id": ending, "log_level": 0})
+    producer.init_transactions(60)
+    for record_count, end in (
+        (10, producer.commit_transaction),
+        (5, getattr(producer, f"{ending}_transaction")),
+    ):
+        producer.begin_transaction()
+        for _ in range(record_count):
+            producer.produce(ending, bytes(200_000))
+        producer.flush(60)
+        end(60)
+    assert run(f"topics list {ending}").split()[-1] == count
+
+
+@pytest.mark.parametrize(("policy", "is_sampled"), [("delete", True), ("compact", False)])
+def test_a_list_marks_a_sampled_count_and_reads_a_compacted_topic(run, policy, is_sampled):
+    run(f"topics create to-{policy} -p 1 --config cleanup.policy={policy}")
+    run(f"produce to-{policy} -k key", f"{'x' * 200_000}\n" * 10)
+    assert (f"upper limit for to-{policy}" in run(f"topics list to-{policy}")) == is_sampled

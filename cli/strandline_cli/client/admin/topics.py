@@ -158,7 +158,17 @@ def count_topics(
     short_ranges = {
         partition: offsets for partition, offsets in ranges.items() if 0 < len(offsets) <= MAX_COUNTED_OFFSETS
     }
-    return _sum_by_topic(counts | sample_counts(target, admin, short_ranges))
+    compacted = _possibly_compacted(admin, {topic for topic, _ in short_ranges})
+    return _sum_by_topic(counts | sample_counts(target, admin, short_ranges, compacted))
+
+
+def _possibly_compacted(admin: AdminClient, names: set[str]) -> set[str]:
+    """Return the topics that are compacted, or whose settings cannot be read."""
+    try:
+        settings = describe_values(admin, names)
+    except click.ClickException:
+        return names
+    return {name for name in names if settings.get(name, {}).get("cleanup.policy") != "delete"}
 
 
 def _sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
