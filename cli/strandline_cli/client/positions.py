@@ -18,6 +18,7 @@ omits such partitions, which suits a command that only displays the state of the
 from __future__ import annotations
 
 import contextlib
+import random
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, wait
@@ -33,6 +34,7 @@ from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.offsets import name_offsets
 from strandline_cli.client.results import is_error, result_of
 from strandline_cli.output import warn
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 
 if TYPE_CHECKING:
@@ -43,8 +45,8 @@ Partition = tuple[str, int]
 OffsetQuery = Literal["earliest", "latest"] | int
 """One end of a partition, or a timestamp in milliseconds."""
 
-_RETRY_PAUSES_S: Final = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 2.0, 4.0)
-"""The pause before each attempt to get an offset from a leader that is not ready."""
+_RETRY_FOR_S: Final = 10.0
+"""The total pause between the attempts to get an offset from a leader that is not ready."""
 _VIEW_TIMEOUT_S: Final = 10.0
 """A view must not wait long for one partition, because people use it to find out what is wrong."""
 # The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
@@ -214,12 +216,15 @@ def list_offsets(
     )
     futures: dict[Partition, Future[Any]] = {}
     pending = list(partitions)
-    for pause_s in _RETRY_PAUSES_S:
-        sleep(pause_s)
+    backoff, paused_s = Backoff(random.SystemRandom(), first_s=0.2, cap_s=4.0), 0.0
+    while True:
         futures |= _request_offsets(admin, [pending], at, TIMEOUT_S, committed=committed)
         pending = [partition for partition, future in futures.items() if is_error(future, *loading)]
-        if not pending:
+        if not pending or paused_s >= _RETRY_FOR_S:
             break
+        pause_s = backoff.next_s()
+        sleep(pause_s)
+        paused_s += pause_s
     offsets = {}
     for (topic, number), future in futures.items():
         if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):

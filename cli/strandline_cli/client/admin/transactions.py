@@ -13,6 +13,7 @@ There are therefore two ways to abort:
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
@@ -27,6 +28,7 @@ from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import explain, failed
 from strandline_cli.kafka.model import KeyType
+from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -36,8 +38,8 @@ OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochF
 _STATE_TOPIC: Final = "__transaction_state"
 """The internal topic of the coordinators. The leader of each of its partitions coordinates some transactional ids."""
 _ABORTED_STATES: Final = ("PrepareAbort", "CompleteAbort")
-_RETRY_S: Final = 0.05
-"""How long `begin_abort` pauses before it reads the transaction's state again."""
+_MAX_PAUSE_S: Final = 0.5
+"""The longest pause before `begin_abort` reads the transaction's state again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +217,7 @@ def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
     """
     name = transaction.transactional_id
     deadline = time.monotonic() + TIMEOUT_S
+    backoff = Backoff(random.SystemRandom(), cap_s=_MAX_PAUSE_S)
     # The error of the previous InitProducerId. It matters only if the transaction is still open after that request.
     error_code = ErrorCode.NONE
     while True:
@@ -227,7 +230,7 @@ def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
             raise error_of(error_code, None, name)
         body = {"transactional_id": name, "transaction_timeout": transaction.timeout_ms}
         error_code = admin.send(ApiKey.INIT_PRODUCER_ID, body, coordinator).error_code
-        time.sleep(_RETRY_S)
+        time.sleep(backoff.next_s())
 
 
 def fence(target: Target, transaction: Transaction) -> None:
