@@ -50,6 +50,13 @@ class IntactBatches(NamedTuple):
     is_last_in_doubt: bool
     """Whether the last batch begins at an unexpected offset, and has no successor that confirms this offset."""
 
+    def surely_begin_at(self, offset: int) -> bool:
+        """Return whether the first batch begins at `offset`, or contains it and ends where the second batch begins."""
+        first = self.first
+        if first.base_offset < offset < first.next_offset and first != self.last:
+            return read_header(self.data, first.size).base_offset == first.next_offset
+        return first.base_offset == offset
+
 
 def intact_batches(data: Buffer, offset: int, log: LogOffsets) -> IntactBatches | None:
     """Return the batches before any damage in the response to a fetch of `offset`, or None if no batch is complete.

@@ -157,7 +157,7 @@ async def _confirmed_batches(
     if batches is None:
         return None
     first, last = batches.first, batches.last
-    is_first_confirmed = first.base_offset == offset or await prober.confirms_first(first, log.log_start)
+    is_first_confirmed = batches.surely_begin_at(offset) or await prober.confirms_first(first, log.log_start)
     if is_first_confirmed:
         if not batches.is_last_in_doubt or await prober.confirms_last(last):
             return batches

@@ -9,7 +9,7 @@ of batch 5 is damaged:
 | 7 | 7, if the response ends there | fetches 7 | another batch, or 7, 6 |
 
 The topic's `cleanup.policy` cannot decide this, because the topic may have been compacted earlier. A log without gaps
-needs no probes, unless a reader starts inside a batch. All coroutines raise RequestError.
+needs no probes, unless a reader starts inside the only batch of a response. All coroutines raise RequestError.
 """
 
 from __future__ import annotations
@@ -19,15 +19,17 @@ import itertools
 from typing import Final
 
 from strandline_broker.errors import DecodeError, ErrorCode
-from strandline_broker.wire.batch import MAGIC, BatchHeader, iter_batches
+from strandline_broker.wire.batch import MAGIC, BatchHeader, crc_ok, iter_batches
 from strandline_cli.kafka.cluster import Cluster, TopicInfo
 from strandline_cli.kafka.errors import RequestError, check
 from strandline_cli.kafka.model import FetchPosition, Key
 from strandline_cli.kafka.requests.records import fetch_rows
+from strandline_cli.kafka.retry import Retries, RetryPolicy
 from strandline_cli.reading.batches import checked_headers
 
 _WAIT_MS: Final = 1000
-_ATTEMPTS: Final = 5
+_RETRIES: Final = RetryPolicy(timeout_s=60.0, min_attempts=5, rarely_temporary={ErrorCode.NETWORK_EXCEPTION})
+"""A throttled probe must outlast the quota's window. If it gave up, the repeated fetch would use up the quota again."""
 _UNREADABLE: Final = (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR)
 
 
@@ -38,6 +40,8 @@ class Prober:
         self._cluster = cluster
         self._broker = broker
         self._position = position
+        self._damaged: set[BatchHeader] = set()
+        """The probed batches with a wrong checksum."""
 
     async def confirms_last(self, last: BatchHeader) -> bool:
         """Return whether a batch is found at its own offset, and ends before its successor.
@@ -67,6 +71,9 @@ class Prober:
         )
         if any(left.next_offset > right.base_offset for left, right in itertools.pairwise([*earlier, first])):
             return False
+        is_after_gap = first.base_offset > offset
+        if is_after_gap and earlier and earlier[-1] in self._damaged:
+            return False  # The missing offsets may belong to the damaged batch.
         is_adjacent = len(earlier) < len(headers) and headers[len(earlier)] == first
         # Otherwise a segment ends between them, or the broker has just hidden or repaired a batch that it had skipped.
         return is_adjacent or await self.still_begins_with(first)
@@ -111,7 +118,9 @@ class Prober:
         )
         headers = []
         with contextlib.suppress(DecodeError):  # A damaged length hides all later batches.
-            for _, header in iter_batches(records):
+            for start, header in iter_batches(records):
+                if not crc_ok(memoryview(records)[start : start + header.size]):
+                    self._damaged.add(header)
                 if header.magic == MAGIC:
                     headers.append(header)
         return headers
@@ -140,10 +149,13 @@ async def read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) 
 
 async def _fetch_unverified(cluster: Cluster, broker: int, position: FetchPosition, max_bytes: int) -> bytes:
     """Return records that are known to exist. A response can be empty while the leader reads its bucket, or throttles."""
-    for _ in range(_ATTEMPTS):
+    retries = Retries(_RETRIES, cluster.connections.rng)
+    while True:
         rows = await fetch_rows(cluster, broker, [position], max_bytes, _WAIT_MS)
         for row in rows.values():
             check(cluster.side, row)
             if row.records:
                 return bytes(row.records)
-    raise RequestError(cluster.side, f"the leader returns no records at offset {position.offset}")
+        code = ErrorCode.NETWORK_EXCEPTION if rows else ErrorCode.THROTTLING_QUOTA_EXCEEDED
+        message = f"the leader returns no records at offset {position.offset}"
+        await retries.pause(RequestError(cluster.side, message, code))

@@ -12,7 +12,7 @@ from tests.harness.trio import TOPIC
 
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.batch import LENGTH_OFFSET, iter_batches
 from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.reading import batches
 
@@ -98,6 +98,16 @@ def test_a_wrong_checksum_is_repaired(tmp_path, reader):
         async with filled_topic(tmp_path, has_bucket=True) as topic:
             (inode,) = files_with(topic, 8)
             inode.flip(inode.data.index(value_of(8)))
+            assert await topic.read_with(reader) == list(range(END))
+
+    run(scenario())
+
+
+def test_a_length_beyond_the_segment_is_repaired(tmp_path, reader):
+    async def scenario():
+        async with filled_topic(tmp_path, has_bucket=True) as topic:
+            (inode,) = files_with(topic, PLACES["first"])
+            inode.flip(LENGTH_OFFSET + 2, 4)
             assert await topic.read_with(reader) == list(range(END))
 
     run(scenario())

@@ -1,6 +1,7 @@
 """Every small shift of every batch's offset, against a model of how a broker finds an offset in its segments."""
 
 import itertools
+import random
 from types import SimpleNamespace
 
 import pytest
@@ -20,6 +21,7 @@ class Leader:
     """Stands in for a `Cluster`. It serves one segment at a time, from the first batch that claims to reach the offset."""
 
     side = "cluster"
+    connections = SimpleNamespace(rng=random.Random(0))
 
     def __init__(self, layout, damaged=None, shift=0):
         self.segments, self.end, self.fetches = {}, 0, 0
@@ -107,3 +109,18 @@ def test_a_log_without_gaps_needs_no_probe():
     leader = Leader(FULL)
     virtual_run.run(read(leader, 0, 1000))
     assert leader.fetches == len(FULL)
+
+
+def test_a_successor_confirms_the_batch_in_which_a_reader_starts():
+    leader = Leader(FULL)
+    virtual_run.run(read(leader, 9, 1000))
+    assert leader.fetches == 1
+
+
+@pytest.mark.parametrize(("start", "last_offset_delta"), [(8, -(1 << 31) + 2), (9, 0)])
+def test_a_batch_with_a_lowered_last_offset_is_no_gap(start, last_offset_delta):
+    leader = Leader(FULL)
+    data = leader.segments[7][1]
+    leader.segments[7][1] = data[:23] + last_offset_delta.to_bytes(4, signed=True) + data[27:]
+    assert virtual_run.run(read(leader, start, 1000)) == []
+    assert virtual_run.run(read(leader, 11, 1000)) == expected(FULL, 11)
