@@ -45,6 +45,7 @@ CANNOT_RUN = {
     "strandline dev ": "runs until it is stopped; this test's cluster is one",
     "strandline console": "runs until it is stopped; test_console.py starts it",
     "strandline perf": "fails on a slow machine; test_perf.py runs smaller loads",
+    "strandline groups describe billing": "needs a stuck consumer; tests/browser/test_diagnosis.py runs it",
     "strandline broker ": "needs Kubernetes and the operator",
     "strandline topics create tide --server": "needs the standalone broker",
     "echo high | strandline produce tide --server": "needs the standalone broker",
