@@ -166,11 +166,21 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
     epoch: int | None = None
     epoch_start: int | None = None
     first_gap: int | None = None
-    chunk: Chunk | None = None
+    has_records = False
+    until_last_record: Chunk | None = None  # Set while only empty batches have followed the last record.
+
+    def taken() -> Chunk | None:
+        if start == stop:
+            return None
+        return until_last_record or Chunk(
+            view[start:stop], end, epoch, epoch_start, first_gap, is_empty=not has_records
+        )
+
     for _, header in batch.iter_batches(view):
         if end == cut:
             break
-        if header.next_offset <= position and stop == start:
+        next_offset = header.next_offset
+        if next_offset <= position and stop == start:
             # The target already has this batch.
             start = stop = stop + header.size
             continue
@@ -178,6 +188,17 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
             return Problem(
                 Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"
             )
+        tail = None
+        if cut is not None and next_offset > cut:
+            try:
+                tail = _truncated(view[stop : stop + header.size], header, cut)
+            except DecodeError as error:
+                return taken() or damaged(name, end, str(error))
+            next_offset = cut
+        if header.record_count:
+            has_records, until_last_record = True, None
+        elif has_records:
+            until_last_record = taken()
         # Offsets without a record can precede the batch, or lie inside it.
         if first_gap is None and (
             header.base_offset > end or header.record_count <= header.last_offset_delta
@@ -185,19 +206,10 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
             first_gap = end
         if header.leader_epoch != epoch:
             epoch, epoch_start = header.leader_epoch, header.base_offset
-        if cut is not None and header.next_offset > cut:
-            try:
-                tail = _truncated(view[stop : stop + header.size], header, cut)
-            except DecodeError as error:
-                return chunk or damaged(name, end, str(error))
-            return Chunk(bytes(view[start:stop]) + tail, cut, epoch, epoch_start, first_gap)
-        stop, end = stop + header.size, header.next_offset
-        # An empty batch extends the chunk only while the chunk has no records either.
-        if header.record_count or chunk is None or chunk.is_empty:
-            chunk = Chunk(
-                view[start:stop], end, epoch, epoch_start, first_gap, is_empty=not header.record_count
-            )
-    return chunk
+        if tail is not None:
+            return Chunk(bytes(view[start:stop]) + tail, next_offset, epoch, epoch_start, first_gap)
+        stop, end = stop + header.size, next_offset
+    return taken()
 
 
 def unreadable(name: str, offset: int, cause: DecodeError) -> Problem:
