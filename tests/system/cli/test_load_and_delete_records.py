@@ -18,7 +18,9 @@ from strandline_cli.commands import topic_delete_records
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with DevCluster(tmp_path_factory.mktemp("records") / "data") as cluster:
+    # A restore point that starts during an open transaction would postpone deletions until that transaction ends.
+    options = ("--config", "tiering_restore_point_interval_ms=0")
+    with DevCluster(tmp_path_factory.mktemp("records") / "data", options=options) as cluster:
         yield cluster.bootstrap
 
 

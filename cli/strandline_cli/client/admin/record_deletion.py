@@ -27,7 +27,9 @@ _REQUEST_TIMEOUT_S: Final = 20.0
 # The response of DeleteRecords has no error message.
 _EXPLANATIONS: Final = {
     ErrorCode.POLICY_VIOLATION: "the topic's cleanup.policy or the Cluster's spec.kafkaAdmin forbids it",
-    ErrorCode.REQUEST_TIMED_OUT: "a replica or the bucket has not confirmed it; see: strandline status",
+    ErrorCode.REQUEST_TIMED_OUT: (
+        "it waits for a replica, the bucket, or a restore point that an open transaction delays; see: strandline status"
+    ),
     ErrorCode.OFFSET_OUT_OF_RANGE: "the partition now ends before that offset; check it with: strandline describe",
 }
 
