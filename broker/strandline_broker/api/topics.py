@@ -59,6 +59,7 @@ from strandline_cluster.model import (
     slug,
     topic_object_name,
 )
+from strandline_cluster.perf_topics import is_perf_topic
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, MAX_TEXT, format_assignment
 from strandline_cluster.store import ClusterStore, NotFound, Operation
 from strandline_cluster.topic_config import InvalidTopicConfig
@@ -318,6 +319,8 @@ def new_topic_object(
         spec["replicas"] = replicas
     if config:
         spec["config"] = dict(config)
+    if is_perf_topic(topic_name):
+        spec["deletionGracePeriod"] = "0s"
     labels = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN, LABEL_CLUSTER: cluster}
     annotations = {ANNOTATION_REPLICA_ASSIGNMENT: format_assignment(assignment)} if assignment else None
     return new_object(TOPIC, object_name, spec, labels=labels, annotations=annotations, finalizers=finalizers)

@@ -23,6 +23,7 @@ from strandline_cli.client.lookups import describe_with_permissions, find_topic
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import NoResponseError, is_error, result_of
 from strandline_cli.text import warn
+from strandline_cluster.perf_topics import RANDOM_BYTES, perf_topic_name
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -37,7 +38,7 @@ _EMPTYING_TIMEOUT_S: Final = 5.0
 
 def new_topic_name(prefix: str) -> str:
     """Return a name that no other topic has."""
-    return f"{prefix}strandline-perf-{secrets.token_hex(6)}"
+    return perf_topic_name(prefix, secrets.token_bytes(RANDOM_BYTES))
 
 
 class TemporaryTopic:
@@ -108,7 +109,7 @@ class TemporaryTopic:
             self.may_exist = False
 
     def _delete_records(self) -> None:
-        """Empty the topic, because Strandline keeps a deleted topic for a grace period and would upload its records.
+        """Empty the topic, because Strandline 0.4.0 keeps a deleted topic for a grace period and would upload its records.
 
         A failure needs no action from the user, because the topic's retention also applies after its deletion.
         """

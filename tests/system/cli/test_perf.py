@@ -31,7 +31,7 @@ spec:
   replicas: 1
   config: {offsets.topic.num.partitions: "3", transaction.state.log.num.partitions: "3"}
   authorization: {type: simple, superUsers: [ANONYMOUS]}
-  tenants: [{namespace: shop, limits: {retentionMs: 3600000}}]
+  tenants: [{namespace: shop, limits: {retentionMs: 3600000, partitions: 3}}]
 ---
 apiVersion: strandline.io/v1alpha1
 kind: User
@@ -112,7 +112,9 @@ def test_every_record_arrives(server):
     assert report["trials"][0]["records"]["received"] == 100
 
 
-def test_a_search_ends_at_its_bytes_and_leaves_no_records_for_the_grace_period(cluster, server):
+def test_a_search_ends_at_its_bytes_and_leaves_no_records_for_the_grace_period(cluster, server, monkeypatch):
+    # With this name, the topic has a grace period, as it does on older brokers.
+    monkeypatch.setattr(perf_command, "new_topic_name", lambda _prefix: "with-grace")
     words = ("--duration=1 second", "--p99=30s", "--record-size=100 kB", "--max-bytes=6MB", "-o", "json")
     report = json.loads(strandline("perf", *words, server))
     assert (report["sustainedRate"], report["limitedBy"]) == (40, "max-bytes")
@@ -128,6 +130,12 @@ def test_a_tenant_runs_the_job_under_its_prefix(cluster, server):
     words = (*job["spec"]["template"]["spec"]["containers"][0]["args"], *SHORT, login(cluster, "shop_tools"))
     assert 'such as "shop."; --prefix sets' in invoke(*words).stderr
     assert strandline(*words, "--prefix=shop.").splitlines()[1].endswith(" ok")
+
+
+def test_runs_do_not_use_up_a_tenants_limits(cluster, server):
+    user = login(cluster, "shop_tools")
+    for _ in range(3):
+        strandline("perf", *SHORT, "--prefix=shop.", user)
 
 
 def test_a_quota_is_named_as_the_limit(cluster, server):
