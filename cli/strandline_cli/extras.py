@@ -1,4 +1,4 @@
-"""Tells a user how to add an *extra*, a group of optional dependencies, to the running installation.
+"""Checks for an *extra*, a group of optional dependencies, and tells a user how to add it to this installation.
 
 Strandline is on no package index, and `uv tool install git+URL` leaves neither pip nor a clone. So unless both exist,
 the command names the extra's own requirements.
@@ -7,12 +7,32 @@ the command names the extra's own requirements.
 from __future__ import annotations
 
 import importlib.metadata
+import importlib.util
 import json
 import re
 import shlex
 import sys
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
+
+from strandline_cli.errors import CommandError
+
+_ARROW_MODULES = ("pyarrow", "ptars")
+
+
+def require_arrow() -> None:
+    """Raise ModuleNotFoundError, with the install command, if the extra `arrow` is missing."""
+    for name in _ARROW_MODULES:
+        if importlib.util.find_spec(name) is None:
+            message = f"reading a topic as Arrow or Parquet needs {name}; {install_advice('arrow')}"
+            raise ModuleNotFoundError(message, name=name)
+
+
+def require_iceberg() -> None:
+    """Raise CommandError, with the install command, if the extra `iceberg` is missing."""
+    for name in ("pyiceberg", "sqlalchemy", *_ARROW_MODULES):
+        if importlib.util.find_spec(name) is None:
+            raise CommandError(f"writing an Iceberg table needs {name}; {install_advice('iceberg')}")
 
 
 def install_advice(extra: str) -> str:

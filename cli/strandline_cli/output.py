@@ -40,16 +40,14 @@ class _Format(click.Choice[str]):
         return str(super().convert(word, param, ctx))
 
 
-def output_option(command: Command) -> Command:
-    """Add `-o`, and pass it as `output`."""
-    return click.option(
-        "-o",
-        "--output",
-        type=_Format([TABLE, WIDE, JSON, YAML, NAME], case_sensitive=False),
-        default=TABLE,
-        show_default=True,
-        help="Output format. wide adds columns, json and yaml include all fields, and name prints only names.",
-    )(command)
+output_option = click.option(
+    "-o",
+    "--output",
+    type=_Format([TABLE, WIDE, JSON, YAML, NAME], case_sensitive=False),
+    default=TABLE,
+    show_default=True,
+    help="Output format. wide adds columns, json and yaml include all fields, and name prints only names.",
+)
 
 
 def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
@@ -68,6 +66,12 @@ def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> Non
     """Print a table. A missing value appears as `-`."""
     text_rows = [tuple("-" if cell is None else str(cell) for cell in row) for row in rows]
     click.echo(format_table(columns, text_rows))
+
+
+def warn_each(warnings: Iterable[str]) -> None:
+    """Print warnings on standard error."""
+    for warning in warnings:
+        warn(warning)
 
 
 yes_option = click.option(

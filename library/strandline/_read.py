@@ -57,7 +57,7 @@ def read(
 
     Raises ReadError, ValueError for a wrong argument, and ModuleNotFoundError without the extra `arrow`.
     """
-    from strandline_cli.export.extra import require_arrow
+    from strandline_cli.extras import require_arrow
 
     require_arrow()
     from strandline import _arguments

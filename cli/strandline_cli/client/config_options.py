@@ -11,20 +11,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from strandline_cli.client.name_arguments import check_encoding
 from strandline_cli.client.options import Option
-from strandline_cli.output import warn
+from strandline_cli.output import Command, warn_each
 from strandline_cli.retention_text import retention_notes
 from strandline_cli.text import note
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import ConfigEntry  # type: ignore[attr-defined]
-
-Command = Callable[..., Any]
 
 
 def config_option(help_text: str) -> Callable[[Command], Command]:
@@ -67,8 +65,7 @@ def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
-        for warning in ambiguous_settings({key.strip(): value}):
-            warn(warning)
+        warn_each(ambiguous_settings({key.strip(): value}))
         config[_config_name(key)] = _in_base_unit(key.strip(), value.strip())
     for sentence in retention_notes(config):
         note(sentence)

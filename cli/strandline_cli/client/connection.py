@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer
     from confluent_kafka.admin import AdminClient
 
+    from strandline_cli.kafka.endpoint import Endpoint
     from strandline_cli.store.deleted_topics import DeletedTopic
 
 T = TypeVar("T")
@@ -149,6 +150,12 @@ class Target:
                 address, broker_id, text = match.groups()
                 return f"; {advertised.explain_unreachable(int(broker_id), address, _reason(text))}"
         return ""
+
+    def endpoint(self) -> Endpoint:
+        """Return the addresses and settings for Strandline's own client."""
+        from strandline_cli.kafka.endpoint import Endpoint
+
+        return Endpoint(self.addresses, self.settings)
 
     def admin(self) -> AdminClient:
         """Return a connected admin client."""

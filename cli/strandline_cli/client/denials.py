@@ -20,8 +20,8 @@ from typing import Any, Final
 import click
 
 from strandline_cli.kafka.settings import user_of
+from strandline_cli.output import Command
 
-Command = Callable[..., Any]
 # Keys in the `meta` of click's context, for the values of `remember_user` and `needs`.
 _SETTINGS: Final = "strandline.settings"
 _NEEDS: Final = "strandline.needs"

@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from strandline_cli.client.completion import names_of
-from strandline_cli.client.options import Command
+from strandline_cli.output import Command
 
 
 def check_encoding(argument: str) -> None:

@@ -3,10 +3,11 @@
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from strandline_cluster.wording import first_names
+
 LOOKAHEAD_OFFSETS: Final = 1_000
 """Producers set timestamps, so older records may follow a partition's first record at an end time. Commands and searches
 look this far for them. Only reading the rest of the partition can tell whether it has more."""
-_NAMED_PARTITIONS: Final = 5
 
 
 def describe_lost_partitions(topic: str, numbers: Collection[int]) -> str:
@@ -21,6 +22,4 @@ def describe_lost_partitions(topic: str, numbers: Collection[int]) -> str:
 def name_offsets(offsets: Mapping[tuple[str, int], int]) -> str:
     """Name the first few partitions with their offsets, for a message."""
     names = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
-    shown = ", ".join(names[:_NAMED_PARTITIONS])
-    omitted_count = len(names) - _NAMED_PARTITIONS
-    return f"{shown} and {omitted_count} more" if omitted_count > 0 else shown
+    return first_names(names)

@@ -8,19 +8,23 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from strandline_cli.client import denials
 from strandline_cli.client.connection import BOOTSTRAP_SERVERS, KAFKA_PORT_ADVICE, Target
 from strandline_cli.client.results import NoResponseError, UnknownTopicError
+from strandline_cli.errors import CommandError
 from strandline_cli.kafka import settings as client_settings
+from strandline_cli.output import Command
 from strandline_cli.store.layout import DEFAULT_DATA_DIR
 from strandline_cli.text import warn
 
-Command = Callable[..., Any]
+if TYPE_CHECKING:
+    from strandline_cli.kafka.endpoint import Endpoint
 
 
 class Option(click.Option):
@@ -51,7 +55,7 @@ def cluster_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> Any:
-        for name in _CLUSTER_PARAMETERS:
+        for name in CLUSTER_PARAMETERS:
             options.pop(name)
         ctx = click.get_current_context()
         target = target_of(ctx)
@@ -86,7 +90,7 @@ def _warn_about_default_cluster(ctx: click.Context, target: Target) -> None:
 
 
 # The parameter names of `_CLUSTER_OPTIONS`.
-_CLUSTER_PARAMETERS = ("server", "data_dir", "client_settings", "properties")
+CLUSTER_PARAMETERS = ("server", "data_dir", "client_settings", "properties")
 _CLUSTER_OPTIONS = (
     click.option(
         "--server",
@@ -136,7 +140,7 @@ def target_of(ctx: click.Context) -> Target:
     4. The environment variable STRANDLINE_SERVER.
     5. The default data directory.
     """
-    server, data_dir, assignments, properties = map(ctx.params.get, _CLUSTER_PARAMETERS)
+    server, data_dir, assignments, properties = map(ctx.params.get, CLUSTER_PARAMETERS)
     try:
         settings, optional = client_settings.load(properties, assignments or ())
     except client_settings.AssignmentError as error:
@@ -155,6 +159,22 @@ def target_of(ctx: click.Context) -> Target:
     if server is not None:
         _check_server(server, source="--server" if is_server_typed else BOOTSTRAP_SERVERS)
     return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
+
+
+def endpoint_loader(target: Target) -> Callable[[], Endpoint]:
+    """Validate the settings, and return a function that reads them again, because they may get a new password."""
+    ctx = click.get_current_context()
+    # The addresses are looked up once. Those of a local cluster cannot be read inside an event loop.
+    initial = target.endpoint()
+    initial.validate()
+
+    def load() -> Endpoint:
+        try:
+            return replace(initial, settings=target_of(ctx).settings)
+        except click.UsageError as error:
+            raise CommandError(error.message) from None
+
+    return load
 
 
 def _check_server(server: str, source: str) -> None:

@@ -39,6 +39,7 @@ from strandline_cli.client.name_arguments import check_encoding
 from strandline_cli.client.options import cluster_options
 from strandline_cli.commands.words import Commands, is_spelled
 from strandline_cli.output import (
+    Command,
     confirm,
     output_option,
     print_object,
@@ -49,7 +50,6 @@ from strandline_cli.output import (
 )
 from strandline_cluster.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
 
-Command = Callable[..., Any]
 _COLUMNS: Final = ("PRINCIPAL", "RESOURCE", "NAME", "PATTERN", "OPERATION", "PERMISSION", "HOST")
 """The headings of the table. Like `_JSON_FIELDS`, they are in the order of the fields of `Acl`."""
 _JSON_FIELDS: Final = (

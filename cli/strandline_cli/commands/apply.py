@@ -39,8 +39,9 @@ from strandline_cli.store.applying import (
 )
 from strandline_cli.store.approvals import Approval, plan_approvals, write_approval
 from strandline_cli.store.declarations import manifest_warning
-from strandline_cli.store.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
+from strandline_cli.store.layout import INTERNAL_LISTENER, open_store
 from strandline_cli.store.object_change import Applied, ObjectChange
+from strandline_cli.store.opening import data_dir_option
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cli.store.summary import read_leases
 from strandline_cli.text import note
@@ -83,9 +84,7 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
             is_flag=True,
             help="Let a Cluster manifest under another name remove brokers, access control or records.",
         ),
-        click.option(
-            "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
-        ),
+        data_dir_option,
         click.option(
             "-f",
             "--filename",

@@ -25,14 +25,14 @@ import click
 
 from strandline_cli.client.connection import Target
 from strandline_cli.client.name_arguments import topic_argument
-from strandline_cli.client.options import Option, cluster_options
+from strandline_cli.client.options import CLUSTER_PARAMETERS, Option, cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.commands.tier_bucket import ACCESS_OPTIONS
 from strandline_cli.export.choices import KEY_FORMATS, VALUE_FORMATS, bucket_source, cluster_source
-from strandline_cli.export.extra import require_arrow
-from strandline_cli.output import format_table, printable, warn
+from strandline_cli.extras import require_arrow
+from strandline_cli.output import Command, format_table, printable, warn_each
 from strandline_cli.progress_line import ProgressLine
-from strandline_cli.schemas.options import open_registry
+from strandline_cli.schemas.options import open_registry, registry_properties_option
 from strandline_cli.store.bucket import BucketChoice
 from strandline_cluster.validation.quantity import format_time
 
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from strandline_cli.export.row_errors import ErrorRow
     from strandline_cli.reading.source import OpenSource
 
-Command = Callable[..., Any]
 _BUCKET_PARAMETERS: Final = (
     "cluster",
     "endpoint_url",
@@ -54,8 +53,6 @@ _BUCKET_PARAMETERS: Final = (
     "credentials_directory",
 )
 """The options that apply only with --bucket, by their parameter names."""
-_BROKER_PARAMETERS: Final = ("server", "data_dir", "client_settings", "properties")
-"""The options that apply only without --bucket."""
 _OTHER_SUFFIXES: Final = (
     ".csv",
     ".tsv",
@@ -87,7 +84,7 @@ def _source_options(command: Command) -> Command:
         if bucket is None:
             _reject_on_command_line(_BUCKET_PARAMETERS, "needs --bucket")
             return command(choose_source=functools.partial(cluster_source, target), **options)
-        _reject_on_command_line(_BROKER_PARAMETERS, "selects brokers, so it cannot be combined with --bucket")
+        _reject_on_command_line(CLUSTER_PARAMETERS, "selects brokers, so it cannot be combined with --bucket")
         if not bucket:
             raise click.UsageError(
                 "--bucket is empty; name a bucket, or remove the option to read from the brokers"
@@ -187,12 +184,7 @@ class _ExportCommand(click.Command):
 @click.option(
     "--schema-registry", metavar="URL", help="Decode Avro, Protobuf and JSON Schema with this registry."
 )
-@click.option(
-    "--schema-registry-properties",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Properties file with the registry's basic.auth.user.info and ssl.* settings.",
-)
+@registry_properties_option
 @_source_options
 def export(
     topic: str,
@@ -231,8 +223,7 @@ def export(
     reader = TopicReader(choose_source(), selection, decoding)
     if click.get_current_context().params["bucket"] is not None:
         _print_bucket_ends(reader.plan)
-    for warning in [*reader.warnings, *_file_warnings(path, reader.schema)]:
-        warn(warning)
+    warn_each([*reader.warnings, *_file_warnings(path, reader.schema)])
     totals = _Totals()
     with _exit_on_signals(), contextlib.closing(_read_with_progress(reader, totals)) as batches:
         parquet.write_file(path, reader.schema, batches)
@@ -241,8 +232,7 @@ def export(
             f"wrote {_count_with_noun(totals.rows, 'row')} to {path}, with {_count_with_noun(totals.errors.total, 'error')}"
         )
     )
-    for warning in totals.warnings():
-        warn(warning)
+    warn_each(totals.warnings())
 
 
 def _file_warnings(path: Path, schema: pa.Schema) -> Iterator[str]:
@@ -353,8 +343,7 @@ def _read_with_progress(reader: TopicReader, totals: _Totals) -> Generator[pa.Re
                     progress.show(f"{100 * offsets_read // offset_count}% read, {totals.rows:,} rows written")
     finally:
         progress.clear()
-    for warning in warnings:
-        warn(warning)
+    warn_each(warnings)
 
 
 def _count_with_noun(count: int, noun: str) -> str:

@@ -44,8 +44,9 @@ from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import WIDE, format_table, listed, output_option, print_object, printable, to_yaml
 from strandline_cli.store import summary
-from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
 from strandline_cli.store.namespaces import namespaced_objects
+from strandline_cli.store.opening import store_options
 from strandline_cluster.headroom import UNKNOWN_HEADROOM, Headroom
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
@@ -71,18 +72,9 @@ from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.wording import plural
 
 T = TypeVar("T")
-Command = Callable[..., Any]
 _LOCAL_BROKER_COLUMNS = (*summary.BROKER_COLUMNS, *summary.HEADROOM_COLUMNS)
 _MAX_PRINTED_REASSIGNMENTS = 20
 """The text of `status` lists this many moving partitions and only counts the rest. The JSON output has all of them."""
-
-
-def store_options(command: Command) -> Command:
-    """Add --data-dir and --output to a command that works only with a local cluster."""
-    command = click.option(
-        "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
-    )(command)
-    return output_option(command)
 
 
 @click.command()
@@ -173,7 +165,7 @@ async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
     leases = summary.read_leases(lease_objects)
     is_running = layout.in_use()
     leads = summary.leads(slices)
-    marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
+    marks = summary.broker_marks(Cluster.from_object(cluster), await read_state(store, cluster))
     headroom = await _read_local_headroom(layout, leases)
     local_brokers = []
     for lease in leases:
@@ -362,7 +354,7 @@ def _has_expired(lease: BrokerLease) -> bool:
     return time.time_ns() // 1_000_000 > parse_time_ms(lease.renew_time) + lease.lease_duration_ms
 
 
-async def _read_state(store: SqliteStore, cluster: Object) -> ClusterState | None:
+async def read_state(store: SqliteStore, cluster: Object) -> ClusterState | None:
     """Return the ClusterState that belongs to a Cluster, or None if it has not been created yet."""
     objects, _ = await store.list(CLUSTER_STATE)
     states = [ClusterState.from_object(obj) for obj in objects]
@@ -454,7 +446,7 @@ async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
     """Return the brokers of a local cluster, sorted by id. The JSON document of each broker is its Lease and its load."""
     leads = summary.leads(await read_slices(store))
     cluster = await _get_or_fail(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
-    marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
+    marks = summary.broker_marks(Cluster.from_object(cluster), await read_state(store, cluster))
     columns = (*_LOCAL_BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
     lease_objects, _ = await store.list(LEASE)
     headroom = await _read_local_headroom(layout, summary.read_leases(lease_objects))

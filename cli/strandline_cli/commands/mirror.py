@@ -1,8 +1,7 @@
 """`strandline mirror`: copies topics from another cluster with the same offsets, so that applications can move over.
 
-A Mirror manifest selects topics in the *source* cluster. A copier (`strandline_cli.mirror.copier`) copies them into
-the *target*, a Strandline cluster, where they are read-only for other clients. The promotion of a topic ends the
-copying and makes the topic writable. A migration uses the commands in this order:
+A Mirror manifest selects topics in the *source* cluster. A copier (`strandline_cli.mirror.copier`) copies them into the
+*target*, a Strandline cluster, where they are read-only for other clients. A migration uses the commands in this order:
 
 1. `plan` shows what would be copied.
 2. `run` runs a copier until it is interrupted.
@@ -32,7 +31,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import click
 
 from strandline_cli.client.connection import Target
-from strandline_cli.client.options import Command, cluster_options, target_of
+from strandline_cli.client.options import cluster_options, endpoint_loader
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
@@ -48,6 +47,7 @@ from strandline_cli.mirror.state import Topic
 from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, TopicState, TopicStatus
 from strandline_cli.output import (
     WIDE,
+    Command,
     confirm,
     output_option,
     plural,
@@ -56,6 +56,7 @@ from strandline_cli.output import (
     printable,
     to_yaml,
     warn,
+    warn_each,
     yes_option,
 )
 from strandline_cluster.model import API_VERSION
@@ -125,7 +126,6 @@ def _mirror_options(command: Command) -> Command:
     @cluster_options
     @functools.wraps(command)
     def run(filename: Path | None, source: str | None, target: Target, **options: Any) -> Any:
-        context = click.get_current_context()
         # `options` has the key "name" only for a command with `_resource_options`. Only then may the error suggest it.
         alternative = ", or only --name for a Mirror on Kubernetes" if "name" in options else ""
         name = options.pop("name", None)
@@ -141,17 +141,7 @@ def _mirror_options(command: Command) -> Command:
             return Endpoint(source) if is_address else Endpoint.from_file(Path(source))
 
         load_source().validate()
-        # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
-        initial_target = Endpoint(target.addresses, target.settings)
-        initial_target.validate()
-
-        def load_target() -> Endpoint:
-            try:
-                return Endpoint(initial_target.servers, target_of(context).settings)
-            except click.UsageError as error:
-                raise CommandError(error.message) from None
-
-        arguments = _LocalMirror(filename, load_source, load_target)
+        arguments = _LocalMirror(filename, load_source, endpoint_loader(target))
         return command(arguments=arguments, **options)
 
     return run
@@ -195,8 +185,7 @@ def plan(topic_manifests: bool, output: str, arguments: _LocalMirror) -> None:
         is_printed = print_object(output, mirror_plan.to_json(), (topic.name for topic in mirror_plan.topics))
         if not is_printed:
             _print_plan(mirror_plan, wide=output == WIDE)
-    for warning in mirror_plan.warnings:
-        warn(warning)
+    warn_each(mirror_plan.warnings)
     if mirror_plan.problems:
         lines = [
             f"  {problem.reason}: {printable(problem.message)}"
@@ -547,7 +536,8 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
                     outcome = await copier.outcome()
                     task.cancel()
                     promoted_topics = [topic for topic in outcome.topics if topic.name in names]
-                    _warn_about_differences(promoted_topics)
+                    for topic in promoted_topics:
+                        warn_each(topic.differences)
                     return promoted_topics
             notices.warn_about_settings(topics)
             if time.monotonic() > started + _REPORT_S:
@@ -556,12 +546,6 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
     raise click.ClickException(
         f"not promoted within {timeout_s} s; the request still applies until you repeat the command with --cancel"
     )
-
-
-def _warn_about_differences(topics: Sequence[TopicStatus]) -> None:
-    for topic in topics:
-        for difference in topic.differences:
-            warn(difference)
 
 
 class _WaitNotices:

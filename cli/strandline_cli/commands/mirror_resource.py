@@ -27,6 +27,7 @@ from strandline_cli.mirror.pod import MirrorPod
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.spec import MirrorSpec
 from strandline_cli.output import WIDE, confirm, print_object, printable, warn
+from strandline_cli.store.opening import open_kubernetes
 from strandline_cli.worker import mounted_endpoint, serve_in_pod
 from strandline_cluster.model import MIRROR, Object
 from strandline_cluster.store import ClusterStore, NotFound, StoreError
@@ -152,17 +153,14 @@ def _with_store(namespace: str | None, work: Callable[[ClusterStore], Awaitable[
 
     A missing Mirror and all other errors of the API server raise ClickException.
     """
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
 
     async def run() -> T:
-        store = await open_kubernetes_store(namespace)
-        try:
-            return await work(store)
-        except NotFound as error:
-            advice = "list them with: kubectl get mirrors.strandline.io --all-namespaces"
-            raise click.ClickException(f"{error} in namespace {store.namespace}; {advice}") from None
-        finally:
-            await store.close()
+        async with open_kubernetes(namespace) as store:
+            try:
+                return await work(store)
+            except NotFound as error:
+                advice = "list them with: kubectl get mirrors.strandline.io --all-namespaces"
+                raise click.ClickException(f"{error} in namespace {store.namespace}; {advice}") from None
 
     try:
         return asyncio.run(run())

@@ -43,6 +43,7 @@ from strandline_cli.output import (
 )
 from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_cli.store.namespaces import namespace_option, store_in
+from strandline_cli.store.opening import data_dir_option
 from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
@@ -74,9 +75,6 @@ _DELETION_WARNINGS = {
 }
 # The key in click's `Context.meta` that says whether the command line has --namespace.
 _IN_NAMESPACE = "strandline.in_namespace"
-_data_dir_option = click.option(
-    "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +251,7 @@ def _get_command(kind: str) -> click.Command:
     @click.command("get", help=f"List {kind} objects: all, or those with these names.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
-    @_data_dir_option
+    @data_dir_option
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
         scope = _Scope(data_dir, namespace, kind)
@@ -271,7 +269,7 @@ def _describe_command(kind: str) -> click.Command:
     @click.command("describe", help=f"Show the spec, status and conditions of {kind} objects.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
-    @_data_dir_option
+    @data_dir_option
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
         from strandline_cli.commands.inspect import Description, describe_objects
@@ -289,7 +287,7 @@ def _delete_command(kind: str) -> click.Command:
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
     @dry_run_option
     @yes_option
-    @_data_dir_option
+    @data_dir_option
     @namespace_option
     def command(names: Sequence[str], dry_run: bool, yes: bool, data_dir: Path, namespace: str) -> None:
         scope = _Scope(data_dir, namespace, kind)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import functools
 import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 import click
@@ -27,10 +27,9 @@ from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
 from strandline_cli.client.options import cluster_options
 from strandline_cli.commands.words import Commands
-from strandline_cli.output import WIDE, output_option, print_object, print_table, printable, warn
+from strandline_cli.output import WIDE, Command, output_option, print_object, print_table, printable, warn
 from strandline_cluster.validation.quantity import size
 
-Command = Callable[..., Any]
 _ENTITY_TYPES: Final = ("user", "client-id", "ip")
 _KEYS: Final = (
     "producer_byte_rate",

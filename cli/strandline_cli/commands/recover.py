@@ -16,15 +16,14 @@ This command only checks that the incident is open and writes the annotation. Th
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
 from strandline_cli.store.incidents import Incident, awaited_actions, incidents_of
-from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, open_store
+from strandline_cli.store.opening import dir_option, open_cluster_store
 from strandline_cli.text import safe
 from strandline_cluster.model import ANNOTATION_ACCEPT, ANNOTATION_RECOVER_FROM, CLUSTER, TOPIC, Object
 from strandline_cluster.patches import swap_annotation
@@ -50,15 +49,7 @@ class _Decision:
     metavar="INCIDENT/BROKER",
     help="Continue with this broker's history. Records that only other brokers have may be lost.",
 )
-@click.option(
-    "--data-dir",
-    "--dir",
-    "data_dir",
-    type=click.Path(file_okay=False, path_type=Path),
-    default=DEFAULT_DATA_DIR,
-    show_default=True,
-    help="Data directory of `strandline dev`.",
-)
+@dir_option
 @click.option("--cluster-name", metavar="NAME", help="Use this Cluster in Kubernetes instead of --data-dir.")
 @click.option("--namespace", "-n", metavar="NAME", help="Namespace of the Cluster; default: the current one.")
 def recover(
@@ -74,7 +65,7 @@ def recover(
     decision = _parse_decision(accepted, donor)
 
     async def run() -> None:
-        async with _open_cluster_store(data_dir, cluster_name, namespace) as (store, name):
+        async with open_cluster_store(data_dir, cluster_name, namespace) as (store, name):
             cluster = await store.get(CLUSTER, name)
             incidents = await _read_incidents(store, cluster)
             if decision is None:
@@ -137,25 +128,3 @@ def _annotation_value(decision: _Decision, cluster: Object, incidents: Mapping[I
     accepted_names = annotations.get(ANNOTATION_ACCEPT, "").lower().replace(",", " ").split()
     still_open = {name for name in accepted_names if Incident(ANNOTATION_ACCEPT, name) in incidents}
     return ",".join(sorted(still_open | {decision.value}))
-
-
-@contextlib.asynccontextmanager
-async def _open_cluster_store(
-    data_dir: Path, cluster_name: str | None, namespace: str | None
-) -> AsyncIterator[tuple[ClusterStore, str]]:
-    """Yield the store that holds the Cluster, and the Cluster's name.
-
-    With a `cluster_name`, the store is the Kubernetes API server. Without one, it is the store of the local cluster in
-    `data_dir`, which knows the name of its only Cluster.
-    """
-    if cluster_name is None:
-        async with open_store(data_dir) as local:
-            yield local, await local.cluster_name(CLUSTER_NAME)
-        return
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
-
-    store = await open_kubernetes_store(namespace)
-    try:
-        yield store, cluster_name
-    finally:
-        await store.close()

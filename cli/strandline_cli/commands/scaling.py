@@ -30,6 +30,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,22 +39,21 @@ import click
 from strandline_cli.client.broker_http import get_json
 from strandline_cli.client.completion import names_of
 from strandline_cli.client.positions import Partition
-from strandline_cli.commands.inspect import read_slices, store_options, with_store
-from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object
+from strandline_cli.commands.inspect import read_slices, read_state, with_store
+from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object, warn
 from strandline_cli.store import summary
 from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir
+from strandline_cli.store.opening import store_options
 from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_cli.store.scale_progress import Snapshot, is_rejected
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cluster.model import (
     CLUSTER,
-    CLUSTER_STATE,
     LEASE,
     REBALANCE,
     BrokerLease,
     Cluster,
-    ClusterState,
     Move,
     Object,
     Rebalance,
@@ -138,7 +138,7 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
         # `strandline dev` applies its manifests again at each start, which would undo this change.
         manifest_file = change.new.meta.annotations.get(ANNOTATION_SOURCE)
         if manifest_file and change.old.replicas != broker_count:
-            session.warn(
+            warn(
                 f"{manifest_file} in the --manifests directory declares the cluster too; its replicas take effect at the "
                 "next start: change it there"
             )
@@ -175,10 +175,7 @@ def _describe_scaling(old: Cluster, new: Cluster) -> str:
 @store_options
 def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> None:
     """Stop assigning new partitions to brokers. They keep their current partitions. Undo with `uncordon`."""
-
-    def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
-        _add_broker_ids(spec, "cordonedBrokers", ids)
-
+    edit = partial(_add_broker_ids, "cordonedBrokers")
     _change_brokers(brokers, edit, "take no new partitions", output, data_dir)
 
 
@@ -188,10 +185,7 @@ def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> No
 @store_options
 def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_dir: Path) -> None:
     """Move all partitions off brokers without stopping them. Undo with `uncordon`."""
-
-    def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
-        _add_broker_ids(spec, "drainedBrokers", ids)
-
+    edit = partial(_add_broker_ids, "drainedBrokers")
     _change_brokers(brokers, edit, "hand over all partitions and keep running", output, data_dir, wait=wait)
 
 
@@ -211,7 +205,7 @@ def uncordon(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data
     _change_brokers(brokers, edit, "take partitions again", output, data_dir, wait=wait)
 
 
-def _add_broker_ids(spec: dict[str, Any], key: str, ids: frozenset[int]) -> None:
+def _add_broker_ids(key: str, spec: dict[str, Any], ids: frozenset[int]) -> None:
     spec[key] = sorted(ids.union(spec.get(key) or ()))
 
 
@@ -328,22 +322,16 @@ class _Session:
         """Print an object if the output format is machine-readable, and return whether it is."""
         return print_object(self._output, obj, [f"{obj['kind'].lower()}/{obj['metadata']['name']}"])
 
-    def warn(self, text: str) -> None:
-        """Print a warning."""
-        click.echo(f"warning: {text}", err=True)
-
     async def read_snapshot(self) -> Snapshot:
         """Read all objects that scaling involves. Raises ClickException if there is no Cluster yet."""
         name = await self._store.cluster_name(CLUSTER_NAME)
-        state_objects, _ = await self._store.list(CLUSTER_STATE)
-        states = [ClusterState.from_object(obj) for obj in state_objects]
         lease_objects, _ = await self._store.list(LEASE)
         leases = summary.read_leases(lease_objects)
-        cluster = Cluster.from_object(await self._cluster(name))
+        cluster = await self._cluster(name)
         rebalance_objects, _ = await self._store.list(REBALANCE)
         return Snapshot(
-            cluster=cluster,
-            state=next((state for state in states if state.cluster == name), None),
+            cluster=Cluster.from_object(cluster),
+            state=await read_state(self._store, cluster),
             leases={lease.broker_id: lease for lease in leases},
             rebalances=[Rebalance.from_object(obj) for obj in rebalance_objects],
             slices=await read_slices(self._store),
@@ -400,7 +388,7 @@ class _Session:
         if problem := scale_down_problem(world, desired):
             raise click.ClickException(f"{problem}; nothing was changed")
         if warning := scale_down_warning(world, desired):
-            self.warn(warning)
+            warn(warning)
         return await self._store.patch_if(
             CLUSTER,
             desired.name,
@@ -466,7 +454,7 @@ class _Session:
         message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {snapshot.undo_commands}"
         if wait or is_caused_by_change or change.old.spec == change.new.spec:
             raise click.ClickException(message)
-        self.warn(message)
+        warn(message)
 
     async def _revert(self, change: _SpecChange) -> bool:
         """Restore the old spec. Return False if the Cluster has changed again in the meantime."""

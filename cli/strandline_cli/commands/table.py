@@ -23,17 +23,17 @@ from pathlib import Path
 import click
 
 from strandline_cli.client.connection import Target
-from strandline_cli.client.options import cluster_options, target_of
+from strandline_cli.client.options import cluster_options, endpoint_loader
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.stop_signals import stop_on_signals
 from strandline_cli.commands.table_resource import serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
+from strandline_cli.extras import require_iceberg
 from strandline_cli.kafka import settings as client_settings
-from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.output import printable, warn
+from strandline_cli.schemas.options import registry_properties_option
 from strandline_cli.table.access import Access
-from strandline_cli.table.extra import require_iceberg
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableSpecError, TableStatus
 
 logger = logging.getLogger("strandline_cli.table")
@@ -56,12 +56,7 @@ table.add_command(serve)
     required=True,
     help="Properties file with pyiceberg's uri, warehouse and credentials.",
 )
-@click.option(
-    "--schema-registry-properties",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Properties file with the registry's basic.auth.user.info and ssl.* settings.",
-)
+@registry_properties_option
 @click.option("--once", is_flag=True, help="Commit the records up to the topic's current end, and exit.")
 @cluster_options
 def run(
@@ -84,12 +79,8 @@ def run(
     from strandline_cli.table.writer import write_table
 
     check_properties(_read_catalog_properties(catalog_properties))
-    # The addresses are looked up once, here. For a local cluster they come from its store, and that lookup cannot run
-    # inside the writer's event loop.
-    initial_endpoint = Endpoint(target.addresses, target.settings)
-    initial_endpoint.validate()
     access = Access(
-        functools.partial(_reload_endpoint, click.get_current_context(), initial_endpoint.servers),
+        endpoint_loader(target),
         functools.partial(_read_catalog_properties, catalog_properties),
         schema_registry_properties,
     )
@@ -107,14 +98,6 @@ def _read_catalog_properties(path: Path) -> dict[str, str]:
         return client_settings.read_properties(path)
     except ValueError as error:
         raise CommandError(f"{path}: {error}") from None
-
-
-def _reload_endpoint(context: click.Context, servers: str) -> Endpoint:
-    """Read the client's properties again, because they may have a new password."""
-    try:
-        return Endpoint(servers, target_of(context).settings)
-    except click.UsageError as error:
-        raise CommandError(error.message) from None
 
 
 def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool) -> None:

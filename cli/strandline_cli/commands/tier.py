@@ -4,16 +4,13 @@
 defines them. `tier_restore` carries out the restore, and `tier_flush` and `tier_bootstrap` define the other two
 commands.
 
-A bucket can hold several clusters, each under its id. The commands mention these objects:
+A bucket can hold several clusters, each under its id. The commands mention the objects of design 2.1, and these:
 
     segment          a file of a partition's records
     manifest         the list of a partition's segments; a segment is *published* once a manifest names it
-    page             a part of that list with older entries, to which manifests refer
     claim            an empty object with which a new leader shows former leaders that their epochs are over
     topic manifest   a topic's partition count, replication factor and configuration
     snapshot         the committed group offsets of one partition of `__consumer_offsets`
-    cluster record   the cluster's name, ACLs and other state that belongs to no topic
-    restore point    a position in each partition at which every transaction is either complete or absent
     inventory        a broker's list of the objects that must exist
 
 docs/formats.md has their keys and contents.

@@ -11,19 +11,18 @@ any bucket, they use that of the local cluster in --data-dir.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
+from strandline_cli.output import Command
 from strandline_cli.store.bucket import BucketChoice
-from strandline_cli.store.layout import DEFAULT_DATA_DIR
+from strandline_cli.store.opening import dir_option
 from strandline_tiered.stores.bucket_url import URL_FORMS
 from strandline_tiered.stores.encryption import ENCRYPTION_TYPES, Encryption
 
-Command = Callable[..., Any]
 ACCESS_OPTIONS = (
     click.option(
         "--credentials-directory",
@@ -85,15 +84,7 @@ def bucket_options(command: Command) -> Command:
             metavar="DIR|URL",
             help=f"A directory, {URL_FORMS}; default: the bucket of --data-dir.",
         ),
-        click.option(
-            "--data-dir",
-            "--dir",
-            "data_dir",
-            type=click.Path(file_okay=False, path_type=Path),
-            default=DEFAULT_DATA_DIR,
-            show_default=True,
-            help="Data directory of `strandline dev`.",
-        ),
+        dir_option,
     ):
         wrapped = option(wrapped)
     return wrapped

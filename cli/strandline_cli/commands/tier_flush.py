@@ -15,9 +15,8 @@ only if two more conditions hold, so the result reports both:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -25,11 +24,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_cli.output import plural, print_json, safe
-from strandline_cli.store.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_cli.store.layout import DataDir
+from strandline_cli.store.opening import dir_option, open_cluster_store
 from strandline_cluster.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
-    from strandline_cluster.store import ClusterStore
     from strandline_operator.controller.bucket.flush import FlushStatus
 
 
@@ -50,15 +49,7 @@ class _Seconds(click.ParamType[float]):
 
 
 @click.command()
-@click.option(
-    "--data-dir",
-    "--dir",
-    "data_dir",
-    type=click.Path(file_okay=False, path_type=Path),
-    default=DEFAULT_DATA_DIR,
-    show_default=True,
-    help="Data directory of `strandline dev`.",
-)
+@dir_option
 @click.option(
     "--cluster-name", metavar="NAME", help="Flush this Cluster in Kubernetes instead of --data-dir."
 )
@@ -96,13 +87,14 @@ def flush(
     request_id = f"{datetime.now(tz=UTC):%Y-%m-%dT%H:%M:%SZ}-{secrets.token_hex(4)}"
 
     async def run() -> FlushStatus:
-        opening = (
-            _open_local_cluster(data_dir)
-            if cluster_name is None
-            else _open_kubernetes_cluster(namespace, cluster_name)
-        )
-        async with opening as (store, name):
+        async with open_cluster_store(data_dir, cluster_name, namespace) as (store, name):
+            if cluster_name is None and not DataDir(data_dir).in_use():
+                raise click.ClickException(
+                    f"the cluster is not running; start it with: strandline dev --data-dir {data_dir}"
+                )
             cluster = Cluster.from_object(await store.get(CLUSTER, name))
+            if cluster_name is not None and not cluster.spec.get("tiering"):
+                raise click.ClickException(f"the Cluster {name} has no bucket to flush to; set spec.tiering")
             if cluster.suspended:
                 raise click.ClickException(
                     f"the Cluster {name} is suspended; its condition Suspended says what the bucket holds"
@@ -129,35 +121,6 @@ def flush(
             click.echo(safe(line))
     if not status.is_complete:
         raise click.ClickException(failure_message(status))
-
-
-@contextlib.asynccontextmanager
-async def _open_local_cluster(data_dir: Path) -> AsyncIterator[tuple[ClusterStore, str]]:
-    """Yield the store and the Cluster's name. Raises ClickException if no brokers run that could do the flush."""
-    async with open_store(data_dir) as store:
-        if not DataDir(data_dir).in_use():
-            raise click.ClickException(
-                f"the cluster is not running; start it with: strandline dev --data-dir {data_dir}"
-            )
-        yield store, await store.cluster_name(CLUSTER_NAME)
-
-
-@contextlib.asynccontextmanager
-async def _open_kubernetes_cluster(
-    namespace: str | None, name: str
-) -> AsyncIterator[tuple[ClusterStore, str]]:
-    """Yield the store and the Cluster's name. Raises ClickException if the Cluster has no bucket."""
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
-    from strandline_cluster.model import CLUSTER
-
-    store = await open_kubernetes_store(namespace)
-    try:
-        cluster = await store.get(CLUSTER, name)
-        if not cluster["spec"].get("tiering"):
-            raise click.ClickException(f"the Cluster {name} has no bucket to flush to; set spec.tiering")
-        yield store, name
-    finally:
-        await store.close()
 
 
 class _ProgressPrinter:

@@ -47,6 +47,7 @@ from strandline_cli.restore.source import Source, StalledError, UnusableObjectsE
 from strandline_cli.restore.target import POINT_UNUSABLE, SourceChangedError
 from strandline_cli.store.bucket import BucketChoice, opened, record_bucket
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, LayoutError
+from strandline_cli.store.opening import open_kubernetes
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import (
@@ -143,14 +144,9 @@ async def in_directory(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Destin
 @contextlib.asynccontextmanager
 async def in_kubernetes(namespace: str | None, cluster: str) -> AsyncIterator[Destination]:
     """Connect to Kubernetes. The Cluster need not exist yet. Raises StoreError."""
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
-
-    store = await open_kubernetes_store(namespace)
-    try:
+    async with open_kubernetes(namespace) as store:
         where = f"the Cluster {cluster} in namespace {store.namespace}"
         yield Destination(store, cluster, where, namespace=store.namespace)
-    finally:
-        await store.close()
 
 
 async def restore(

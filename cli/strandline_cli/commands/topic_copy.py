@@ -29,7 +29,7 @@ from strandline_cli.client.name_arguments import check_name
 from strandline_cli.client.options import cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.kafka import settings as client_settings
-from strandline_cli.output import plural, print_table, printable, warn
+from strandline_cli.output import plural, print_table, printable, warn, warn_each
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.retention_text import retention_notes
 from strandline_cli.text import note
@@ -97,7 +97,6 @@ def copy(
 
     from strandline_broker.seams.clock import SystemClock
     from strandline_broker.seams.local_network import LocalNetwork
-    from strandline_cli.kafka.endpoint import Endpoint
     from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 
     source, name = source.removeprefix("topic/"), name.removeprefix("topic/")
@@ -113,7 +112,7 @@ def copy(
     source_endpoint = _connect_to_source(source_server, source_properties) if is_remote else None
     target.metadata()  # If the connection fails, this raises an error with an explanation at once.
     target.warn_about_deleted([name])
-    endpoint = Endpoint(target.addresses, target.settings)
+    endpoint = target.endpoint()
 
     async def run() -> None:
         copier = TopicCopier(
@@ -130,8 +129,6 @@ def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
     `server` takes precedence over bootstrap.servers in the file `properties`. No setting of the target cluster applies,
     so its credentials are never sent to the source. Raises ClickException.
     """
-    from strandline_cli.kafka.endpoint import Endpoint
-
     settings, optional = client_settings.load(properties)
     if server is None:
         client_settings.reject_misspelling(settings, "bootstrap.servers")
@@ -141,10 +138,11 @@ def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
         raise click.UsageError(
             "the source has no address; give --source-server HOST:PORT, or bootstrap.servers in --source-properties"
         )
-    endpoint = Endpoint(servers, settings)
+    source = Target(servers, Path(), settings, optional=optional)
+    endpoint = source.endpoint()
     endpoint.validate()
     try:
-        Target(servers, Path(), settings, optional=optional).metadata()
+        source.metadata()
     except click.ClickException as error:
         # The error's advice names options such as --server, which belong to the target cluster. For the source, the
         # user must change --source-server or --source-properties instead.
@@ -187,8 +185,7 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
 
     try:
         plan = await copier.plan()
-        for warning in plan.warnings:
-            warn(warning)
+        warn_each(plan.warnings)
         if plan.is_resumed:
             click.echo(f"resuming {printable(request.name)} with the end offsets of its first run", err=True)
         elif request.until_ms is not None:
@@ -198,8 +195,7 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
             progress.show("checking the source for compaction and timestamps that are out of order")
         result_warnings = await copier.result_warnings(plan)
         progress.clear()
-        for warning in result_warnings:
-            warn(warning)
+        warn_each(result_warnings)
     finally:
         progress.clear()
         copier.close()
@@ -208,12 +204,10 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
 
 def _print_result(request: CopyRequest, status: MirrorStatus, settings: Mapping[str, str]) -> None:
     """Print where each partition of the copy ends, any warnings, and the `settings` that the copy was created with."""
-    (topic,) = (
-        status.topics
-    )  # The status has the format of a mirror, which can copy many topics. A copy has one.
+    # The status has the format of a mirror, which can copy many topics. A copy has one.
+    (topic,) = status.topics
     print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))
-    for sentence in (*topic.given_up, *topic.differences):
-        warn(sentence)
+    warn_each((*topic.given_up, *topic.differences))
     if status.groups < len(request.groups):
         warn(f"only {status.groups} of the groups had offsets in {request.source}; see: strandline groups")
     for sentence in retention_notes(settings):

@@ -18,7 +18,7 @@ object was deleted with deletionPolicy Retain. Clients can still use such a topi
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import compress
 from typing import TYPE_CHECKING, Any
@@ -55,10 +55,12 @@ from strandline_cli.output import (
     print_object,
     printable,
     warn,
+    warn_each,
     yes_option,
 )
 from strandline_cli.store.layout import DataDir, open_store
 from strandline_cli.topic_losses import TopicChange
+from strandline_cluster.wording import first_names
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -263,9 +265,7 @@ def _stored_table(stored: _StoredTopics, data_dir: Path, *, wide: bool) -> list[
 
 def _print_deleted(names: Sequence[str]) -> None:
     if names:
-        shown = ", ".join(names[:_MAX_LISTED_DELETED])
-        if len(names) > _MAX_LISTED_DELETED:
-            shown += f" and {len(names) - _MAX_LISTED_DELETED} more"
+        shown = first_names(names, _MAX_LISTED_DELETED)
         click.echo(f"deleted, but not purged yet: {shown}; see: strandline topics undelete --help", err=True)
 
 
@@ -420,7 +420,7 @@ def _with_contents(target: Target, descriptions: Sequence[Description]) -> list[
             numbers = [number for _, number, state in summary.partitions(topic.slices) if state.leader >= 0]
             online_partitions[topic.slices[0].topic_name] = numbers
     report = read_contents(target, online_partitions)
-    _warn_each(report.omissions)
+    warn_each(report.omissions)
     if report.failure is not None:
         warn(f"this is the stored state, without offsets and consumers: {report.failure.message}")
     return [
@@ -472,7 +472,7 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     descriptions = [_read_description(admin, name) for name in selected_names]
     if descriptions and output != NAME:
         report = read_contents(target, {topic.name: topic.online_partitions for topic in descriptions}, admin)
-        _warn_each(report.omissions)
+        warn_each(report.omissions)
         if report.failure is not None:
             raise report.failure
         descriptions = [replace(topic, contents=report.by_topic[topic.name]) for topic in descriptions]
@@ -614,7 +614,7 @@ def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
 
     world = None if target.server else read_local_world(target.data_dir)
     for change in changes:
-        _warn_each(f"topic/{change.topic}: {loss}" for loss in config_losses(change.before, change.after))
+        warn_each(f"topic/{change.topic}: {loss}" for loss in config_losses(change.before, change.after))
         owner = world.owner(change.topic) if world else None
         if owner is None:
             continue
@@ -694,7 +694,7 @@ def _delete_topics(
     for name in names:
         find_topic(admin, name)
     losses = preview_deletion(target, names)
-    _warn_each(warnings)
+    warn_each(warnings)
     if dry_run:
         for name in names:
             click.echo(f"topic/{name} deleted (dry run)")
@@ -737,11 +737,6 @@ def undelete(
         )
     else:
         asyncio.run(undelete_in_directory(target.existing_data_dir, names, topic_id))
-
-
-def _warn_each(warnings: Iterable[str]) -> None:
-    for warning in warnings:
-        warn(warning)
 
 
 def _report_results(outcome: str | None, futures: Mapping[str, Future[Any]]) -> None:

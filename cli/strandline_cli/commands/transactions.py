@@ -45,6 +45,7 @@ from strandline_cli.output import (
     print_table,
     printable,
     warn,
+    warn_each,
     yes_option,
 )
 from strandline_cluster.validation.quantity import format_time
@@ -368,8 +369,7 @@ def _print_writes(writes: Sequence[OpenWrite], output: str, *, if_empty: str) ->
         (*write.partition, write.start_offset, write.producer_id, write.transactional_id) for write in writes
     ]
     print_table(_WRITE_COLUMNS, rows)
-    for caveat in _caveats(writes):
-        warn(caveat)
+    warn_each(_caveats(writes))
 
 
 def _caveats(writes: Sequence[OpenWrite]) -> Iterator[str]:

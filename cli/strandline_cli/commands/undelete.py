@@ -1,9 +1,9 @@
 """Implements `strandline topics undelete`, and the warnings with which `topics delete` tells the user about it.
 
-A deleted topic is first only hidden from clients. Its records are purged after a grace period. Until then the cluster store
-keeps the topic's PartitionSets, the objects with the state of its partitions. A `TopicSets` is all PartitionSets of one
-topic. A name can be reused meanwhile, so several deleted topics and one live topic can have the same name, and only their
-ids differ. A name's *owner* is the Topic object that declares it now, and a `World` is a snapshot of all these objects.
+The cluster store keeps a deleted topic's PartitionSets until its grace period ends. A `TopicSets` is all PartitionSets of
+one topic. A name can be reused meanwhile, so several deleted topics and one live topic can have the same name, and only
+their ids differ. A name's *owner* is the Topic object that declares it now, and a `World` is a snapshot of all these
+objects.
 
 Kafka has no request that undeletes a topic. The command therefore works through the store, as a user would with kubectl:
 
@@ -30,6 +30,7 @@ from strandline_cli.store import summary
 from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.deleted_topics import undelete_command
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
+from strandline_cli.store.opening import open_kubernetes
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cli.text import warn
 from strandline_cluster.cluster_settings import has_tiering
@@ -96,14 +97,9 @@ async def undelete_in_kubernetes(
     namespace: str | None, cluster: str, names: Sequence[str], topic_id: str | None
 ) -> None:
     """Undelete topics of a Cluster. Raises ClickException."""
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
-
     try:
-        store = await open_kubernetes_store(namespace)
-        try:
+        async with open_kubernetes(namespace) as store:
             await _undelete(store, cluster, names, topic_id, lambda: True)
-        finally:
-            await store.close()
     except StoreError as error:
         raise click.ClickException(f"the Kubernetes API: {error}") from error
 

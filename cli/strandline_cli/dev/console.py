@@ -1,9 +1,9 @@
 """Starts the web console of `strandline dev` when the first browser connects.
 
-The *supervisor* is the `strandline dev` process, which runs the controller and watches the brokers. It opens the
-console's listening socket at its start, so it can print the URL at once, but it never accepts a connection. When a
-connection is waiting, it starts `strandline console` and passes the socket to that process. A console that is never
-opened thus costs only a socket, and record searches run in a process where they cannot delay the controller.
+The supervisor opens the console's listening socket at its start, so it can print the URL at once, but it never accepts
+a connection. When a connection is waiting, it starts `strandline console` and passes the socket to that process. A
+console that is never opened thus costs only a socket, and record searches run in a process where they cannot delay the
+controller.
 
 The *token* is the secret in the URL that gives access to the console. The supervisor creates it, so the URL stays valid
 if the console restarts. The token reaches the console through standard input, because other users of the machine can see
@@ -15,20 +15,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 import socket
 import sys
 from typing import TYPE_CHECKING, Final
 
 from strandline_cli.console import address
+from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
     from strandline_cli.store.layout import DataDir
 
 PORT_OFFSET: Final = 2000
 """The console prefers the Kafka port plus this number, and takes any free port if that one is in use."""
-_RESTART_PAUSE_S: Final = 2.0
-"""The pause after the console exits. Without it, a console that fails at its start would be restarted in a tight
-loop."""
+_MAX_RESTART_PAUSE_S: Final = 4.0
+"""Without a pause, a console that fails at its start would be restarted in a tight loop."""
 
 
 class DevConsole:
@@ -62,11 +63,12 @@ class DevConsole:
         """Start the console whenever a connection is waiting and no console is running, until cancelled."""
         if self._listener is None:
             return
+        backoff = Backoff(random.SystemRandom(), first_s=1.0, cap_s=_MAX_RESTART_PAUSE_S)
         try:
             while True:
                 await _wait_for_connection(self._listener)
                 await self._run_process(self._listener.fileno())
-                await asyncio.sleep(_RESTART_PAUSE_S)
+                await asyncio.sleep(backoff.next_s())
         except asyncio.CancelledError:
             self.close()
             raise

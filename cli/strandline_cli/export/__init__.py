@@ -6,6 +6,6 @@
 
 A *source* yields raw batches with their aborted transactions (`reading.source`).
 `rows` turns them into columns of bytes, and
-`reader` decodes those. `ranges` fixes the offsets to read. Call `extra.require_arrow` before importing a module that needs
+`reader` decodes those. `ranges` fixes the offsets to read. Call `extras.require_arrow` before importing a module that needs
 pyarrow.
 """

@@ -19,10 +19,9 @@ KEY_FORMATS: Final = tuple(dict.fromkeys((*VALUE_FORMATS, *KEY_TYPES)))
 
 def cluster_source(target: Target) -> OpenSource:
     """Return the source that reads from brokers. Raises ClickException, CommandError."""
-    from strandline_cli.kafka.endpoint import Endpoint
     from strandline_cli.reading.protocol_source import open_cluster
 
-    endpoint = Endpoint(target.addresses, target.settings)
+    endpoint = target.endpoint()
     endpoint.validate()
     return functools.partial(open_cluster, endpoint)
 

@@ -1,8 +1,8 @@
 """Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested.
 
-A mirror's copier process copies topics from a source cluster to a target cluster. Clients that move to the target
-need the same permissions there, so the copier also copies the ACLs. Each pass reads the rules of both clusters, creates
-the *missing* rules in the target, and deletes the *surplus* rules, which only the target has.
+Clients that move to the target need the same permissions there, so the copier also copies the ACLs. Each pass reads the
+rules of both clusters, creates the *missing* rules in the target, and deletes the *surplus* rules, which only the
+target has.
 
 Before a promotion, users often *fence* the source: they change its ACLs to stop the producers. Copying that change would
 lock the producers out of the target too, so a request for a promotion ends the copying of the affected rules.

@@ -33,6 +33,7 @@ from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cli.mirror.status import UNAVAILABLE, Problem, Reason
 from strandline_cluster.acl import AclRule, ResourceType
 from strandline_cluster.mirroring import mirror_source
+from strandline_cluster.wording import first_names
 
 _MAX_PARTITIONS_PER_GROUP: Final = 5
 _METADATA_WAIT_S: Final = 1.0
@@ -254,9 +255,7 @@ class _Comparison:
                 f"{partition.name} ({values})"
             )
         for (topic, template), partitions in partitions_by_difference.items():
-            listed = ", ".join(partitions[:_MAX_PARTITIONS_PER_GROUP])
-            if len(partitions) > _MAX_PARTITIONS_PER_GROUP:
-                listed += f" and {len(partitions) - _MAX_PARTITIONS_PER_GROUP} more"
+            listed = first_names(partitions, _MAX_PARTITIONS_PER_GROUP)
             self._add_differences(topic, f"group {name} {template.format(listed)}")
 
     async def _compare_acls(self) -> None:

@@ -1,8 +1,5 @@
 """The copier of one mirror. It runs each step in its own loop, so that a lost cluster stops only the steps that need it.
 
-A *mirror* copies topics, group offsets and ACLs from a source cluster to a Strandline target, and keeps the records'
-offsets. `Copier` does that work until a promotion makes the topics writable in the target.
-
 The work is divided into *steps*, such as copying group offsets or saving checkpoints. `Copier.run` lists them with
 their intervals. A step returns a `Problem` or None, and its last outcome is recorded under its name for the status. The
 two steps named "source" and "target" are *surveys*, which read a cluster's metadata to find its topics and leaders.

@@ -1,8 +1,7 @@
 """`strandline mirror plan`: what a mirror would copy and skip, and what it lacks. It changes neither cluster.
 
-A mirror copies topics, group offsets and ACLs from a *source* cluster to a *target* cluster. The plan uses the mirror's own
-`Copier` to discover them, and then checks the permissions that copying would need. A failed request usually becomes one of
-the plan's problems, so that a single run reports as much as possible.
+The plan uses the mirror's own `Copier` to discover topics, groups and ACLs, and then checks the permissions that copying
+would need. A failed request usually becomes one of the plan's problems, so that a single run reports as much as possible.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The process in a Mirror's pod: it runs a copier with the Mirror's current spec, and reports to its status.
 
-A Mirror is the Kubernetes resource that describes which topics to copy from another cluster. `MirrorPod` polls the
-resource. It passes a change of `spec.promote` to the running copier, and replaces the copier after any other change of the
+`MirrorPod` passes a change of `spec.promote` to the running copier, and replaces the copier after any other change of the
 spec. It also publishes the copier's status in the resource, where `strandline mirror status` reads it.
 """
 
@@ -10,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Callable, Collection
-from typing import Protocol
+from collections.abc import Callable
 
+from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.resource import report_of
 from strandline_cli.mirror.resource_report import LagClock, build_report, recorded_promotions
 from strandline_cli.mirror.spec import MirrorSpec
-from strandline_cli.mirror.status import MirrorStatus
 from strandline_cli.worker import POLL_S, ServedResource
 from strandline_cluster.model import Object
 from strandline_cluster.store import ClusterStore, NotFound
@@ -25,40 +23,11 @@ from strandline_cluster.workers import COPIER
 logger = logging.getLogger(__name__)
 
 
-class RunningCopier(Protocol):
-    """The part of `Copier` that the pod uses."""
-
-    @property
-    def ready(self) -> bool:
-        """Whether `status` is meaningful."""
-        ...
-
-    async def run(self) -> None:
-        """Copy until cancelled."""
-        ...
-
-    def remember_promoted(self, names: Collection[str]) -> None:
-        """Never create these topics again."""
-        ...
-
-    def promoted_names(self) -> set[str]:
-        """Return the topics that are known to be promoted, including the remembered ones."""
-        ...
-
-    def update(self, spec: MirrorSpec) -> None:
-        """Apply a changed spec."""
-        ...
-
-    def status(self) -> MirrorStatus:
-        """Return the current status."""
-        ...
-
-
 class MirrorPod:
     """Serves the Mirror with one name and UID. A later Mirror of that name gets a pod of its own."""
 
     def __init__(
-        self, store: ClusterStore, name: str, uid: str, make_copier: Callable[[MirrorSpec], RunningCopier]
+        self, store: ClusterStore, name: str, uid: str, make_copier: Callable[[MirrorSpec], Copier]
     ) -> None:
         self._mirror = ServedResource(
             store, COPIER, name, uid, urgent_fields=("topicCount", "promotedTopics")
@@ -111,7 +80,7 @@ class MirrorPod:
             task.cancel()
             await asyncio.wait([task])
 
-    async def _publish(self, copier: RunningCopier, spec: MirrorSpec, generation: int) -> None:
+    async def _publish(self, copier: Copier, spec: MirrorSpec, generation: int) -> None:
         status = copier.status()
         lag_s = self._lag_clock.measure(status)
         await self._mirror.publish(build_report(status, spec, generation, lag_s, copier.promoted_names()))

@@ -1,9 +1,8 @@
 """Formats the status of a mirror as the text that the `strandline mirror` commands print.
 
 The input is JSON, so the same code can print the status of a local copier and the report that a copier on Kubernetes
-has written into its Mirror resource. The sections after the table list the problems, what a requested promotion (the
-switch of a topic to the target) waits for, what completed promotions have given up, and how the clusters differ. Empty
-sections are left out.
+has written into its Mirror resource. The sections after the table list the problems, what a requested promotion waits
+for, what completed promotions have given up, and how the clusters differ. Empty sections are left out.
 """
 
 from __future__ import annotations

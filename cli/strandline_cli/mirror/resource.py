@@ -1,8 +1,5 @@
 """Reads and promotes a Mirror on Kubernetes, for `strandline mirror status` and `promote`.
 
-A Mirror resource describes which topics a copier pod copies from another cluster. A `Selector` chooses the topics to
-promote, by name or by prefix.
-
 The commands do not connect to the copier. They request a promotion in `spec.promote`, and read the *report* that the
 copier writes to `status.copier`. The report of a large mirror lists only some topics, and counts the `omittedTopics`.
 """

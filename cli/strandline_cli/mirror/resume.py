@@ -3,7 +3,6 @@
 A mirror copies records from a *source* cluster to the same offsets of a *target* cluster, so the copy continues at the
 target's end offset. That is safe only if the source still has the history that was copied, and has not deleted the records
 that come next. The *seam* is where the two logs must join: the target's last batch, and the source's batch at that offset.
-The *checkpoint* (`Partition.state`) is what the mirror remembers about a partition across restarts.
 
 `resume` reads both logs, lets `rules` judge the seam, and records the result in the partition. It changes neither cluster.
 """

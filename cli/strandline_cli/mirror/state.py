@@ -1,8 +1,7 @@
 """The state that a running copier keeps in memory about its topics and partitions.
 
-The copier copies topics from a *source* cluster to the same offsets of a *target* cluster. Its work is divided into
-*steps*, which copy records, copy group offsets, promote topics and so on. The steps run concurrently on one event loop,
-and share one `Mirror`, which has `Topic`s, which have `Partition`s.
+The copier's work is divided into *steps*, which copy records, copy group offsets, promote topics and so on. The steps
+run concurrently on one event loop, and share one `Mirror`, which has `Topic`s, which have `Partition`s.
 
 The copier has no disk, so a new copier rebuilds this state from the two clusters. What the clusters do not show is in
 each partition's *checkpoint*, which the copier commits as a group offset in the target.

@@ -60,7 +60,7 @@ from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Rea
 from strandline_cli.reading import gaps
 from strandline_cli.reading.fetch import Batches, Empty, fetch_one
 from strandline_cli.text import duration
-from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
+from strandline_cluster.acl import AclRule, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
 
 T = TypeVar("T")
@@ -619,8 +619,4 @@ class TopicCopier:
 
 
 def _acl_applies_to(acl: AclRule, topic: str) -> bool:
-    if acl.resource_type is not ResourceType.TOPIC:
-        return False
-    if acl.pattern_type is PatternType.PREFIXED:
-        return topic.startswith(acl.resource_name)
-    return acl.resource_name in (topic, WILDCARD)
+    return acl.resource_type is ResourceType.TOPIC and rules.overlaps(acl, [Selector(topic)])

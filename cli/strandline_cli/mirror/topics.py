@@ -6,9 +6,8 @@
     load       reads the checkpoints of the mirrored topics that a survey has found
     maintain   creates topics and partitions in the target, and changes their settings
 
-A *checkpoint* is what the copier has stored in the target about the progress of a partition. A target topic *follows* the
-source topic that its setting `mirror.source` names, as `<cluster id>/<topic id>`, until it is *promoted* and accepts
-producers.
+A target topic *follows* the source topic that its setting `mirror.source` names, as `<cluster id>/<topic id>`, until it
+is *promoted* and accepts producers.
 
 Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics. Most surveys
 only refresh the leaders of known topics. Every `_DISCOVERY_S`, a *complete* survey also looks for new topics and reads

@@ -1,8 +1,7 @@
 """Reads a failed record from its original topic, so that `strandline groups requeue` can write it there again.
 
-When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a letter to a
-dead-letter topic. A complete letter has a copy of the job. Other letters give little more than the job's partition and
-offset, and `JobReader` fetches the job from there.
+A complete letter has a copy of the job. Other letters give little more than the job's partition and offset, and
+`JobReader` fetches the job from there.
 
 That offset may have another record by now, because the queue was created again or its log was truncated. A record
 therefore counts as the job only if it agrees with the evidence in the letter.

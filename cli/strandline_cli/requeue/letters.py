@@ -1,8 +1,7 @@
 """Parses the records of a dead-letter topic for `strandline groups requeue`. This module does no I/O.
 
-When a share group gives up on a record (a *job*), the broker writes a letter to the group's dead-letter topic. The
-letter's headers name the group and the job's topic, partition and offset. The letter may also have a copy of the job's
-key, value and headers. If it has all three, the job can be written again without reading the original.
+A letter's headers name the group and the job's topic, partition and offset. The letter may also have a copy of the
+job's key, value and headers. If it has all three, the job can be written again without reading the original.
 
 Any client with the permission Write can also produce to a dead-letter topic, so the parser validates every header.
 """

@@ -1,9 +1,8 @@
 """Remembers how far `strandline groups requeue` has got, so that the next run does not write the same jobs again.
 
-The command reads letters from a dead-letter topic. Each letter names a failed record (a *job*) of a topic (the
-*queue*) that a share group reads. The position in the dead-letter topic is stored as the committed offsets of a
-consumer group without members, the *progress group*. Each queue of a share group has its own progress group, because a
-run skips the letters of the other queues.
+The position in the dead-letter topic is stored as the committed offsets of a consumer group without members, the
+*progress group*. Each queue of a share group has its own progress group, because a run skips the letters of the other
+queues.
 
 If the dead-letter topic is truncated, new letters get offsets below the committed one, and would never be handled. Each
 commit therefore has `<topic id>:<leader epoch>` as its metadata. The next run asks the leader where that epoch ends,

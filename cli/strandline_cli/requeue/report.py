@@ -1,8 +1,7 @@
 """Collects the result of `strandline groups requeue`, for the command to print.
 
-The command reads letters from a dead-letter topic, and writes the failed record (the *job*) of each letter to its
-original topic (the *queue*) again. A job that is written in full is only counted. Every other case becomes a *finding*,
-which tells the user which letters were affected and why.
+A job that is written in full is only counted. Every other case becomes a *finding*, which tells the user which letters
+were affected and why.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Runs `strandline groups requeue`, which gives the failed records of a share group another attempt.
 
-When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a letter to a
-dead-letter topic. A run handles each partition of that topic in order:
+A run handles each partition of the dead-letter topic in order:
 
 1. It reads the letters after the offset that the last run committed.
 2. It takes each job from its letter, or from the queue if the letter has no complete copy.

@@ -74,6 +74,7 @@ POLL_INTERVAL_S = 1.0
 FIRST_RETRY_S = 2.0
 """The delay after the first failed attempt. It doubles with each further one, up to `LONGEST_RETRY_S`."""
 LONGEST_RETRY_S = 60.0
+_LONGEST_STORE_RETRY_S = 5.0
 _MAX_MESSAGE_CHARACTERS = 4000
 _STATUS_PATH = pointer("metadata", "annotations", ANNOTATION_RESTORE)
 
@@ -117,6 +118,7 @@ async def open_source(
 async def run_restore(platform: Platform, cluster_name: str) -> None:
     """Return when the Cluster no longer waits for a restore. Every expected error is reported and retried."""
     backoff = Backoff(random.SystemRandom(), first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+    store_backoff = Backoff(random.SystemRandom(), first_s=FIRST_RETRY_S, cap_s=_LONGEST_STORE_RETRY_S)
     while True:
         try:
             cluster, state = await _read_cluster_and_state(platform.store, cluster_name)
@@ -128,7 +130,7 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
             await _wait_for_change(platform.store, cluster, backoff.next_s())
         except StoreError as error:
             logger.warning("the restore cannot use the cluster store, retrying: %s", error)
-            await asyncio.sleep(FIRST_RETRY_S)
+            await asyncio.sleep(store_backoff.next_s())
 
 
 def _certificate_warnings(cluster: Cluster) -> list[str]:

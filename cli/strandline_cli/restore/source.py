@@ -22,6 +22,7 @@ from uuid import UUID
 from strandline_cluster.model import Cluster
 from strandline_cluster.restore_status import REQUIRED, BootstrapSpec, RestoreStatus
 from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.wording import first_names
 from strandline_tiered.formats.cluster_record import ClusterRecord, Contents
 from strandline_tiered.restore.lineage import (
     AmbiguousPredecessorError,
@@ -238,8 +239,7 @@ def passed_over(
 
 
 def _describe_all(clusters: Sequence[StoredCluster]) -> str:
-    omitted = f" and {len(clusters) - _MAX_LISTED} more" if len(clusters) > _MAX_LISTED else ""
-    return ", ".join(map(describe, clusters[:_MAX_LISTED])) + omitted
+    return first_names([describe(cluster) for cluster in clusters], _MAX_LISTED)
 
 
 def describe(cluster: StoredCluster) -> str:

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from strandline_cli.client import exact_json
-from strandline_cli.output import printable, warn
+from strandline_cli.output import Command, printable, warn
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.model import PROTOBUF, Schema, SchemaError
-from strandline_cli.schemas.options import Command, key_type_option, registry_options
+from strandline_cli.schemas.options import key_type_option, registry_options
 
 if TYPE_CHECKING:
     from strandline_cli.schemas.codec import Codec

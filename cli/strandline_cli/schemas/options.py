@@ -26,19 +26,24 @@ import click
 
 from strandline_cli.kafka import security
 from strandline_cli.kafka import settings as client_settings
-from strandline_cli.output import warn
+from strandline_cli.output import Command, warn
 from strandline_cli.schemas.codec import Codec
 from strandline_cli.schemas.key_types import KEY_TYPES
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.registry import Registry
 from strandline_cluster.tls import client_context
 
-Command = Callable[..., Any]
 _PREFIX: Final = "schema.registry."
 _USER_INFO: Final = "basic.auth.user.info"
 _TLS_FILES: Final = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 _LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
 
+registry_properties_option = click.option(
+    "--schema-registry-properties",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help=f"Properties file with the registry's {_USER_INFO} and ssl.* settings.",
+)
 key_type_option = click.option(
     "--key-type",
     type=click.Choice(KEY_TYPES, case_sensitive=False),
@@ -65,12 +70,7 @@ def registry_options(purpose: str) -> Callable[[Command], Command]:
             with Codec(open_registry(schema_registry, schema_registry_properties)) as codec:
                 return command(codec=codec, **options)
 
-        run = click.option(
-            "--schema-registry-properties",
-            type=click.Path(path_type=Path),
-            metavar="FILE",
-            help=f"Properties file with the registry's {_USER_INFO} and ssl.* settings.",
-        )(run)
+        run = registry_properties_option(run)
         return click.option("--schema-registry", metavar="URL", help=purpose)(run)
 
     return add

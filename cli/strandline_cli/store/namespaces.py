@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from collections.abc import Mapping
+from typing import Final
 
 import click
 
@@ -27,7 +27,13 @@ from strandline_operator.controller.users.outsiders import reject_outsiders
 _NAME_LABEL: Final = "kubernetes.io/metadata.name"
 _MAX_NAME_LENGTH: Final = 63
 _POLL_INTERVAL_S: Final = 1.0
-_Command = TypeVar("_Command", bound=Callable[..., object])
+namespace_option = click.option(
+    "-n",
+    "--namespace",
+    default=DEFAULT_NAMESPACE,
+    metavar="NAME",
+    help="Namespace of a tenant, instead of the Cluster's own.",
+)
 
 
 def is_namespace_name(name: object) -> bool:
@@ -35,13 +41,6 @@ def is_namespace_name(name: object) -> bool:
     return (
         isinstance(name, str) and is_object_name(name) and "." not in name and len(name) <= _MAX_NAME_LENGTH
     )
-
-
-def namespace_option(command: _Command) -> _Command:
-    """Add `--namespace` to a command that reads or deletes objects."""
-    help_text = "Namespace of a tenant, instead of the Cluster's own."
-    add_option = click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, metavar="NAME", help=help_text)
-    return add_option(command)
 
 
 def store_in(store: SqliteStore, namespace: str) -> SqliteStore:

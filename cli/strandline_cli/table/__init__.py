@@ -5,5 +5,5 @@
                              schema                       expiry     storage
                                                           retention
 
-The first row uses the modules below it. Call `extra.require_iceberg` before importing any module except `access`.
+The first row uses the modules below it. Call `extras.require_iceberg` before importing any module except `access`.
 """

@@ -26,10 +26,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from strandline_cli.errors import CommandError
+from strandline_cli.extras import require_iceberg
 from strandline_cli.kafka.endpoint import Endpoint
 from strandline_cli.kafka.settings import read_properties
 from strandline_cli.table.access import Access
-from strandline_cli.table.extra import require_iceberg
 from strandline_cli.table.resource_report import Reporter, report_without_writer
 from strandline_cli.worker import POLL_S, ServedResource, mounted_endpoint, mounted_file
 from strandline_cluster.model import Object

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from strandline_cli.client.config_options import incremental_changes
-from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.admin.topic_changes import configure
 from strandline_cli.client.results import NoResponseError, is_error, result_of
 
 if TYPE_CHECKING:
@@ -109,17 +108,9 @@ def alter_configs(
 
     Raises NoResponseError.
     """
-    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
-
-    changes = incremental_changes(wanted)
-    resources = [
-        ConfigResource(ConfigResource.Type.GROUP, name, incremental_configs=changes) for name in names
-    ]
-    futures = admin.incremental_alter_configs(
-        resources, request_timeout=TIMEOUT_S, validate_only=validate_only
-    )
+    futures = configure(admin, list(names), wanted, validate_only=validate_only, kind="group")
     failures = {}
-    for resource, future in futures.items():
+    for name, future in futures.items():
         try:
             result_of(future)
         except NoResponseError:
@@ -127,5 +118,5 @@ def alter_configs(
         except click.ClickException as error:
             is_unsupported = "resource type" in error.message.lower()
             advice = "; group configs need Kafka 4.0 or later" if is_unsupported else ""
-            failures[resource.name] = error.message + advice
+            failures[name] = error.message + advice
     return failures

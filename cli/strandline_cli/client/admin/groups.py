@@ -18,6 +18,7 @@ Most requests go through librdkafka's admin client. Those that librdkafka lacks 
 from __future__ import annotations
 
 import contextlib
+import random
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -37,6 +38,7 @@ from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import explain, is_error, result_of, results_of
 from strandline_cli.kafka.requests.groups import delete_committed, list_groups_at
+from strandline_cluster.backoff import Backoff
 from strandline_cluster.mirroring import is_copier_group_of
 
 if TYPE_CHECKING:
@@ -46,7 +48,7 @@ SHARE: Final = "share"
 """The type of a share group."""
 DEAD: Final = "dead"
 """The state of a group that does not exist."""
-_LOAD_RETRY_S: Final = 0.2
+_MAX_LOAD_PAUSE_S: Final = 0.5
 _LIST_TIMEOUT_S: Final = 5.0
 """How long `list_other_groups` waits for each broker."""
 
@@ -215,6 +217,7 @@ def _describe_when_loaded(admin: AdminClient, names: Collection[str]) -> dict[st
     from confluent_kafka import KafkaError
 
     futures: dict[str, Future[Any]] = {}
+    backoff = Backoff(random.SystemRandom(), cap_s=_MAX_LOAD_PAUSE_S)
     pending, deadline = list(names), time.monotonic() + TIMEOUT_S
     while True:
         futures |= admin.describe_consumer_groups(pending, request_timeout=TIMEOUT_S)
@@ -223,7 +226,7 @@ def _describe_when_loaded(admin: AdminClient, names: Collection[str]) -> dict[st
         ]
         if not pending or time.monotonic() >= deadline:
             return futures
-        time.sleep(_LOAD_RETRY_S)
+        time.sleep(backoff.next_s())
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:

@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
@@ -28,6 +29,7 @@ from strandline_cli.client.counting import sample_keys
 from strandline_cli.client.lookups import is_permitted_on_cluster, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import result_of
+from strandline_cli.kafka.requests.topics import read_sizes
 from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, count_compacted, estimate_excess
 
 if TYPE_CHECKING:
@@ -165,8 +167,10 @@ def _read_sizes(
         return None
     logs = []
     with contextlib.closing(ProtocolAdmin(target)) as protocol:
-        for leader, numbers_by_topic in protocol.by_leader(ranges).items():
-            sizes = topics.local_sizes(protocol, leader, numbers_by_topic, _REQUEST_TIMEOUT_S)
+        for leader, keys in protocol.by_leader(ranges).items():
+            sizes = protocol.call_once(
+                partial(read_sizes, broker=leader, keys=keys), leader, _REQUEST_TIMEOUT_S
+            )
             tiers = topics.tier_offsets(protocol, dict.fromkeys(sizes, leader))
             for partition in sizes.keys() & ranges.keys():
                 offsets = ranges[partition]

@@ -135,36 +135,9 @@ class ProtocolAdmin:
         """
         return self.retrying(lambda: self.send_once(api, body, broker_id))
 
-    def send_once(
-        self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None, timeout_s: float = TIMEOUT_S
-    ) -> Any:
-        """Like `send`, without retries. The timeout includes the time to connect."""
-        return self.call_once(
-            lambda cluster: cluster.send(api, body, broker_id, timeout_s), broker_id, timeout_s
-        )
-
-    def send_to_coordinator(
-        self,
-        group: str,
-        api: ApiKey,
-        body: Mapping[str, Any],
-        select: Callable[[Any], Any] = lambda response: response,
-    ) -> tuple[int, Any]:
-        """Send a request to a group's coordinator, and return the coordinator's id and `select(response)`.
-
-        Some APIs report errors at the top of the response, and others in an entry for each group. `select` returns the
-        part that has this group's error code. The request is retried while that code means that the coordinator is
-        moving. The caller checks for all other errors.
-        """
-
-        def attempt() -> tuple[int, Any]:
-            (coordinator,) = self.by_coordinator([group], KeyType.GROUP)
-            part = select(self.send_once(api, body, coordinator))
-            if part.error_code in _COORDINATOR_MOVING:
-                check(part)
-            return coordinator, part
-
-        return self.retrying(attempt)
+    def send_once(self, api: ApiKey, body: Mapping[str, Any], broker_id: int | None = None) -> Any:
+        """Like `send`, without retries."""
+        return self.call_once(lambda cluster: cluster.send(api, body, broker_id), broker_id)
 
     def supports(self, api: ApiKey, version: int | None = None) -> bool:
         """Return whether the cluster supports a version of an API, by default the oldest that this client sends."""
@@ -188,20 +161,10 @@ class ProtocolAdmin:
         metadata = self.call(lambda cluster: cluster.read_metadata(()))
         return sorted(broker.node_id for broker in metadata.brokers)
 
-    def by_coordinator(self, keys: Collection[str], key_type: KeyType) -> dict[int, list[str]]:
-        """Return group ids or transactional ids, grouped by the id of the broker that coordinates them.
-
-        This raises a retriable error while a coordinator is unavailable, so call it inside `retrying`.
-        """
-        grouped, errors = self.find_coordinators(keys, key_type)
-        if errors:
-            raise errors[min(errors)]
-        return grouped
-
     def find_coordinators(
         self, keys: Collection[str], key_type: KeyType, timeout_s: float = TIMEOUT_S
     ) -> tuple[dict[int, list[str]], dict[str, click.ClickException]]:
-        """Like `by_coordinator`, but also return the error of each key without a coordinator, instead of raising it."""
+        """Return group ids or transactional ids by their coordinator's id, and the error of each id that has none."""
         results = self.call_once(lambda cluster: cluster.find_coordinators(keys, key_type), None, timeout_s)
         grouped: dict[int, list[str]] = {}
         errors = {}
@@ -212,8 +175,8 @@ class ProtocolAdmin:
                 grouped.setdefault(result.broker, []).append(name)
         return grouped, errors
 
-    def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
-        """Return partitions grouped by leader and then by topic, such as `{1: {"orders": [0, 3]}}` for broker 1.
+    def by_leader(self, partitions: Collection[Partition]) -> dict[int, list[Partition]]:
+        """Return partitions grouped by the id of their leader.
 
         This raises a retriable error while a partition has no leader, so call it inside `retrying` to wait for an
         election.
@@ -224,12 +187,12 @@ class ProtocolAdmin:
         for topic in metadata.topics:
             check(topic, topic.name)
             leaders |= {(topic.name, row.partition_index): row.leader_id for row in topic.partitions}
-        grouped: dict[int, dict[str, list[int]]] = {}
+        grouped: dict[int, list[Partition]] = {}
         for name, number in partitions:
             leader = leaders.get((name, number))
             if leader is None or leader < 0:
                 raise error_of(ErrorCode.LEADER_NOT_AVAILABLE, None, f"{name}-{number}")
-            grouped.setdefault(leader, {}).setdefault(name, []).append(number)
+            grouped.setdefault(leader, []).append((name, number))
         return grouped
 
     def call_once(
@@ -273,13 +236,12 @@ class ProtocolAdmin:
     def _create_cluster(self) -> Cluster:
         from strandline_cli.kafka.cluster import Cluster
         from strandline_cli.kafka.connections import open_connections
-        from strandline_cli.kafka.endpoint import Endpoint
 
         if not self._target.clients:
             # Connect with librdkafka first, so that all commands reject the same settings, and explain a wrong address
             # or password in the same way.
             self._target.admin()
-        endpoint = Endpoint(self._target.addresses, self._target.settings)
+        endpoint = self._target.endpoint()
         connections = open_connections(lambda: endpoint)
         self._cleanup.callback(self._runner.get_loop().close)
         self._cleanup.callback(connections.close)

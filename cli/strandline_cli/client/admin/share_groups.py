@@ -14,19 +14,23 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection
 from functools import partial
-from typing import Any
 
 import click
 
-from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.committed import Offsets
 from strandline_cli.client.admin.groups import SHARE, Group, Member
-from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.positions import Partition
 from strandline_cli.kafka.errors import RequestError
 from strandline_cli.kafka.requests.configs import Resource
-from strandline_cli.kafka.requests.groups import ShareOffset, alter_share_offsets, read_share_offsets
+from strandline_cli.kafka.requests.groups import (
+    ShareOffset,
+    alter_share_offsets,
+    delete_share_offsets,
+    describe_share_group,
+    read_share_offsets,
+)
 from strandline_cluster.group_config import DROPPED_PREFIX
 
 _DROPPED_TIMEOUT_S = 5.0
@@ -40,13 +44,9 @@ def is_supported(admin: ProtocolAdmin) -> bool:
 
 def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
     """Return a share group, or None if there is no share group of this name."""
-    coordinator, description = admin.send_to_coordinator(
-        name, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [name]}, _only_group
-    )
-    # UNSUPPORTED_VERSION means that the cluster has share groups disabled.
-    if description.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+    coordinator, description = admin.call(partial(describe_share_group, group=name))
+    if description is None:
         return None
-    check(description)
     members = [
         Member(
             member_id=member.member_id,
@@ -84,11 +84,9 @@ def dropped_records(
     """
     counts: dict[Partition, int] = {}
     with contextlib.suppress(click.ClickException):
-        for leader, topics in admin.by_leader(partitions).items():
+        for leader, keys in admin.by_leader(partitions).items():
             partitions_by_config = {
-                f"{DROPPED_PREFIX}{topic}-{number}": (topic, number)
-                for topic in topics
-                for number in topics[topic]
+                f"{DROPPED_PREFIX}{topic}-{number}": (topic, number) for topic, number in keys
             }
             reported = admin.read_configs(
                 leader, Resource.GROUP, [name], list(partitions_by_config), _DROPPED_TIMEOUT_S
@@ -109,13 +107,4 @@ def alter_offsets(admin: ProtocolAdmin, name: str, offsets: Offsets) -> None:
 
 def delete_offsets(admin: ProtocolAdmin, name: str, topic: str) -> None:
     """Delete a group's start offsets and delivery state in a topic."""
-    body = {"group_id": name, "topics": [{"topic_name": topic}]}
-    _, response = admin.send_to_coordinator(name, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body)
-    # The response has one error code for the group, and one for each topic.
-    for result in (response, *response.responses):
-        check(result)
-
-
-def _only_group(response: Any) -> Any:
-    """Return the group's entry in the response to a request that named one group."""
-    return response.groups[0]
+    admin.call(partial(delete_share_offsets, group=name, topic=topic))

@@ -56,15 +56,18 @@ def add_partitions(admin: AdminClient, names: Sequence[str], total: int, *, vali
 
 
 def configure(
-    admin: AdminClient, names: Sequence[str], settings: Mapping[str, str | None], *, validate_only: bool
+    admin: AdminClient,
+    names: Sequence[str],
+    settings: Mapping[str, str | None],
+    *,
+    validate_only: bool,
+    kind: str = "topic",
 ) -> Futures:
-    """Change some settings of topics. None removes a setting."""
+    """Change some settings of topics, or of groups if `kind` is "group". None removes a setting."""
     from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
     changes = incremental_changes(settings)
-    resources = [
-        ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
-    ]
+    resources = [ConfigResource(kind, name, incremental_configs=changes) for name in names]
     futures = admin.incremental_alter_configs(
         resources, request_timeout=TIMEOUT_S, validate_only=validate_only
     )

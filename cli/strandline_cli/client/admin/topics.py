@@ -4,9 +4,6 @@ A partition's *range* is its offsets from the log start up to the end. The lengt
 of records, because transaction markers and compacted records have offsets too. Kafka has no request for the true
 number, so this module reads a short range to count its records, and uses the length as an estimate for a long one.
 
-With tiered storage, a partition's records are in two *tiers*. The newest are on the leader's volume, the older ones are
-in a bucket, and some are in both. `TierOffsets` has the boundaries.
-
 Functions that take an `AdminClient` send their requests through librdkafka. Those that take a `ProtocolAdmin` use
 Strandline's own client, because librdkafka lacks the request.
 """
@@ -30,7 +27,6 @@ from strandline_cli.client.counting import lags, sample_counts
 from strandline_cli.client.lookups import find_topic, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
 from strandline_cli.client.results import UnknownTopicError, explain, failed, result_of
-from strandline_cli.kafka.requests.topics import read_sizes
 from strandline_cluster.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
@@ -275,14 +271,6 @@ def _list_special_offsets(
         results = admin.call(partial(list_offsets_at, broker=broker, keys=keys, which=timestamp), broker)
         offsets |= {key: result.offset for key, result in results.items() if isinstance(result, ListedOffset)}
     return offsets
-
-
-def local_sizes(
-    admin: ProtocolAdmin, broker: int, numbers_by_topic: Mapping[str, list[int]], timeout_s: float
-) -> dict[Partition, int]:
-    """Return the bytes of partitions on a broker's volume. That needs the permission Describe on the cluster."""
-    keys = [(topic, number) for topic, numbers in numbers_by_topic.items() for number in numbers]
-    return admin.call_once(partial(read_sizes, broker=broker, keys=keys), broker, timeout_s)
 
 
 def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:

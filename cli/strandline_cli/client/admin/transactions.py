@@ -28,6 +28,7 @@ from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import explain, failed
 from strandline_cli.kafka.model import KeyType
+from strandline_cli.kafka.requests.partition_rows import indexes_by_topic, rows_of
 from strandline_cluster.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -125,7 +126,10 @@ def _query_coordinators(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str,
 
     def attempt() -> dict[str, tuple[int, Any]]:
         described = {}
-        for coordinator, names in admin.by_coordinator(ids, KeyType.TRANSACTION).items():
+        by_coordinator, errors = admin.find_coordinators(ids, KeyType.TRANSACTION)
+        if errors:
+            raise errors[min(errors)]
+        for coordinator, names in by_coordinator.items():
             response = admin.send_once(
                 ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": names}, coordinator
             )
@@ -166,15 +170,12 @@ def _query_leaders(admin: ProtocolAdmin, partitions: Collection[Partition]) -> s
 
     def attempt() -> set[OpenWrite]:
         writes: set[OpenWrite] = set()
-        for leader, numbers_by_topic in admin.by_leader(partitions).items():
-            topics = [
-                {"name": name, "partition_indexes": numbers} for name, numbers in numbers_by_topic.items()
-            ]
+        for leader, keys in admin.by_leader(partitions).items():
+            topics = indexes_by_topic(keys, "name", "partition_indexes")
             response = admin.send_once(ApiKey.DESCRIBE_PRODUCERS, {"topics": topics}, leader)
-            for topic in response.topics:
-                for row in topic.partitions:
-                    check(row, f"{topic.name}-{row.partition_index}")
-                    writes.update(_writes_of((topic.name, row.partition_index), row.active_producers))
+            for (topic, number), row in rows_of(response.topics).items():
+                check(row, f"{topic}-{number}")
+                writes.update(_writes_of((topic, number), row.active_producers))
         return writes
 
     return admin.retrying(attempt)

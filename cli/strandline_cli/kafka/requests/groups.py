@@ -198,3 +198,30 @@ async def alter_share_offsets(cluster: Cluster, group: str, offsets: Mapping[Key
     topics = by_topic(((key, {"start_offset": offset}) for key, offset in offsets.items()), "topic_name")
     body = {"group_id": group, "topics": topics}
     await cluster.send_to_coordinator(group, ApiKey.ALTER_SHARE_GROUP_OFFSETS, body, read)
+
+
+async def delete_share_offsets(cluster: Cluster, group: str, topic: str) -> None:
+    """Delete a share group's start offsets and delivery state in a topic."""
+
+    def read(response: Any) -> None:
+        # The response has one error code for the group, and one for each topic.
+        for result in (response, *response.responses):
+            check(cluster.side, result)
+
+    body = {"group_id": group, "topics": [{"topic_name": topic}]}
+    await cluster.send_to_coordinator(group, ApiKey.DELETE_SHARE_GROUP_OFFSETS, body, read)
+
+
+async def describe_share_group(cluster: Cluster, group: str) -> tuple[int, Any]:
+    """Return the coordinator's id and its description of the group, which is None unless that is a share group."""
+    coordinator = await cluster.coordinator(group)
+
+    def read(response: Any) -> tuple[int, Any]:
+        (entry,) = response.groups
+        # UNSUPPORTED_VERSION means that the cluster has share groups disabled.
+        if entry.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+            return coordinator.broker, None
+        check(cluster.side, entry)
+        return coordinator.broker, entry
+
+    return await cluster.send_to_coordinator(group, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [group]}, read)

@@ -22,6 +22,14 @@ def by_topic(rows: Iterable[tuple[Key, dict[str, Any]]], name_field: str = "name
     return [{name_field: name, "partitions": partitions} for name, partitions in topics.items()]
 
 
+def indexes_by_topic(keys: Iterable[Key], name_field: str, indexes_field: str) -> list[dict[str, Any]]:
+    """Like `by_topic`, for a request that lists only the indexes of partitions."""
+    indexes: dict[str, list[int]] = {}
+    for name, index in keys:
+        indexes.setdefault(name, []).append(index)
+    return [{name_field: name, indexes_field: partitions} for name, partitions in indexes.items()]
+
+
 def rows_of(topics: Iterable[Any], name_field: str = "name") -> dict[Key, Any]:
     """Return the rows of a response, given its list of topics."""
     return {

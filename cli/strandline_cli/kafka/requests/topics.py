@@ -9,7 +9,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cli.kafka.errors import ResponseError, check
 from strandline_cli.kafka.model import Key
 from strandline_cli.kafka.requests import ADMIN_TIMEOUT_MS, ADMIN_TIMEOUT_S
-from strandline_cli.kafka.requests.partition_rows import by_topic, rows_of
+from strandline_cli.kafka.requests.partition_rows import by_topic, indexes_by_topic, rows_of
 
 if TYPE_CHECKING:
     from strandline_cli.kafka.cluster import Cluster
@@ -50,10 +50,7 @@ async def delete_records(
 
 async def read_sizes(cluster: Cluster, broker: int, keys: Iterable[Key]) -> dict[Key, int]:
     """Return the bytes of partitions on a broker's volume. That needs the permission Describe on the cluster."""
-    indexes: dict[str, list[int]] = {}
-    for name, index in keys:
-        indexes.setdefault(name, []).append(index)
-    topics = [{"topic": name, "partitions": partitions} for name, partitions in indexes.items()]
+    topics = indexes_by_topic(keys, "topic", "partitions")
     response = await cluster.send(ApiKey.DESCRIBE_LOG_DIRS, {"topics": topics}, broker)
     sizes: dict[Key, int] = {}
     for directory in response.results:
