@@ -1,6 +1,6 @@
 """A client quota as the cluster stores it: the clients that it applies to, and its limits. Does no I/O.
 
-As in Kafka, a quota applies to an *entity*, which is a user, a client id, or a combination of both. Each part of an
+As in Kafka, a quota applies to an entity, which is a user, a client id, or a combination of both. Each part of an
 entity is a name, `DEFAULT`, or None:
 
     Entity("alice", None)       all clients of the user alice together

@@ -5,7 +5,7 @@ objects could lose data. The cluster recovers in these steps:
 
 1. A broker that notices the older store *freezes* its view, so that the old objects do not replace the newer ones.
 2. The broker *announces* the frozen view in its Lease, so that the views of all brokers can be compared.
-3. The newest view is written back to the store. This is the *write-back*.
+3. The newest view is written back to the store. This is the write-back.
 
 Each recovery starts a new era. An announcement carries the era of its view, so announcements from before the recovery no
 longer apply. `model.recovery` defines the records.

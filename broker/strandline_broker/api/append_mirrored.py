@@ -1,6 +1,6 @@
 """AppendMirrored (key 10001), version 0: Strandline's own request, which is not advertised (design section 6.8).
 
-A mirror copies a topic from another cluster, its *source*, and every record must keep its offset. Produce cannot do that,
+Every record that a mirror copies must keep the offset that it has in the *source* cluster. Produce cannot do that,
 because the leader assigns the offsets. The mirror's copier therefore sends the source's batches with this request. The
 local topic is *following* while it accepts these requests and no producers. After the migration it is *promoted*, and the
 reverse applies.

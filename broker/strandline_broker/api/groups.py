@@ -232,7 +232,7 @@ def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
 def commit_denial(broker: BrokerApi, request: Request, topic: str) -> KafkaError | None:
     """Return the error if the client may not commit offsets of a topic for the request's group, or None if it may.
 
-    A commit normally needs only Read on the topic. Two groups are special if the topic is a *mirror* of a topic in another
+    A commit normally needs only Read on the topic. Two groups are special if the topic is a mirror of a topic in another
     cluster. The process that copies the records keeps its state in their offsets, and that state can *promote* the topic,
     which ends the mirroring. A promotion needs AlterConfigs on the topic, so a commit to these groups needs it too.
     """

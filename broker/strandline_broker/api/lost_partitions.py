@@ -1,7 +1,7 @@
 """Lets Metadata and DescribeTopicPartitions report lost partitions as unavailable instead of deleted.
 
-The cluster store keeps the state of a topic's partitions in slices. A slice is *lost* if it has disappeared from the store
-although the topic was not deleted. This broker's view then ends the topic before that slice:
+A topic's slice is *lost* if it has disappeared from the cluster store although the topic was not deleted. This broker's
+view then ends the topic before that slice:
 
     slice 0: partitions   0-99    stored    in the view
     slice 1: partitions 100-199   lost      omitted

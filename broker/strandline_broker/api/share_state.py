@@ -1,8 +1,8 @@
 """Handles the five APIs with which brokers read and write the state of share groups (keys 83 to 87).
 
-A share group (KIP-932) consumes a partition like a queue. A *share coordinator* stores the group's share state in an
-internal topic, and often runs on another broker than the partition's leader. Brokers therefore send each other requests to
-initialize, read, write, delete and summarize the state.
+A *share coordinator* stores a group's share state (KIP-932) in an internal topic, and often runs on another broker than
+the partition's leader. Brokers therefore send each other requests to initialize, read, write, delete and summarize the
+state.
 
 All five APIs work alike, so they share one handler. A request is decoded into one *operation* for each partition that it
 names. The coordinator completes the operations independently, and the response is sent when all have a result.

@@ -5,7 +5,7 @@ committed offset alone does not show what it missed. For example, a group has co
 at 150, and the consumer resets to the end at 200. If every offset holds a record, the group has missed 50 deleted
 records and 50 existing ones. The group coordinator uses a `LossChecker` to report such counts.
 
-A record that a group never read is *lost* if it was deleted first, and *skipped* if it still existed. Leaders remember the
+A record that a group never read is *lost* if it was deleted first, and skipped if it still existed. Leaders remember the
 evidence: a *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE, and a jump may follow it.
 Each group shard keeps its counts in a *ledger*, and a *check* updates the counts of one committed offset. `group.losses`
 has the rules, and this module queries the leaders.

@@ -1,9 +1,8 @@
 """Connects the transaction state machines of one broker to its API handlers and to the other brokers.
 
 Each transactional id hashes to one partition of `__transaction_state`, and the leader of that partition is the id's
-coordinator. The broker keeps one shard for each such partition that it leads. A shard is a `TransactionShard`, which has
-the rules of transactions and does no I/O. A `Slot` binds the shard to its partition, and `CoordinatorRuntime` appends the
-shard's records. This module passes a transaction between these parts:
+coordinator. The broker keeps one `TransactionShard` for each such partition that it leads. A `Slot` binds the shard to
+its partition, and `CoordinatorRuntime` appends the shard's records. This module passes a transaction between these parts:
 
 1. An API handler calls `TransactionCoordinator.run`, which finds the shard of the id and runs the request on it.
 2. To end the transaction, the shard writes PrepareCommit or PrepareAbort. Once that record is committed, the outcome cannot

@@ -1,7 +1,7 @@
 """Tracks where a log starts and which of its local records may be deleted, and stores both safely.
 
-A *tiered* log uploads its segments to a bucket, and can then delete them from the local disk while they stay readable.
-This is called *offloading*. Such a log has two start offsets, whereas an untiered log has only the local one:
+A tiered log can delete its uploaded segments from the local disk while they stay readable. This is called
+*offloading*. Such a log has two start offsets, whereas an untiered log has only the local one:
 
     log start                 local start            tiered through         log end
         |-- only in the bucket --|-- in the bucket and here --|-- only here --|

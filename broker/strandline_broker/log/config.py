@@ -79,7 +79,7 @@ class LogConfig:
     local_retention_bytes: int = -2
     """The same limit by size. -2 means as much as `retention_bytes`."""
     mirror_source: str = ""
-    """Set if the topic is a *mirror*, which copies a topic of another cluster. Empty for an ordinary topic."""
+    """Set if the topic is a mirror, which copies a topic of another cluster. Empty for an ordinary topic."""
     mirror_promoted: bool = False
     """Whether the mirror has been turned into an ordinary topic that accepts producers."""
     # Derived values, precomputed because every append reads them.

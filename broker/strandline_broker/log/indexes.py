@@ -2,7 +2,7 @@
 
 A segment file is a plain sequence of batches, so finding an offset in it would take a scan from the start. An index is
 *sparse* because it lists only some batches. For example, if the offset index lists the offsets 100 and 200, a read of
-offset 150 scans the batch headers from the position of offset 100. A segment is *sealed* when it gets no more appends.
+offset 150 scans the batch headers from the position of offset 100.
 
 The indexes have exactly Kafka's format: sorted, fixed-size, big-endian entries, one per `index.interval.bytes` of log.
 

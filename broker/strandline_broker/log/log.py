@@ -12,7 +12,6 @@ These terms are used throughout:
 - The *companions* of a segment are its indexes and its producer snapshot. They can be rebuilt from the records.
 - The *recovery point* is the offset below which records and companions are durable. Recovery validates the rest.
 - A *replay* reads batches to rebuild the producer state. A *replay gap* is a damaged range that it had to skip.
-- A *tiered* log is also uploaded to the bucket, which may have older records than this broker.
 
 A leader appends in two steps, so that a burst of requests costs one system call. `stage` validates a batch and assigns its
 offsets in place, and `commit` writes all staged batches. A follower uses `append_follower`, which keeps the leader's

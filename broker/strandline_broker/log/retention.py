@@ -1,8 +1,7 @@
 """Retention: deletes the segments of a log that are too old, exceed the size limit or lie below the log start.
 
-A *tiered* log also uploads its sealed segments to the bucket. A local segment of such a log is *released* when it ends at
-or below `log.tier.deletable_end`, which means that its records are in the bucket or below the log start. Deleting the local
-copy of an uploaded segment is called *offloading*.
+A local segment of a tiered log is *released* when it ends at or below `log.tier.deletable_end`, which means that its
+records are in the bucket or below the log start. Deleting the local copy of an uploaded segment is called *offloading*.
 
 Every deletion takes the same steps:
 

@@ -1,9 +1,9 @@
 """Decides which segments of tiered logs should be sealed before they are full (design section 7.2).
 
-A *tiered* log uploads its segments to the bucket, and then deletes them from the broker's volume. Only a *sealed* segment,
-one that takes no more appends, can be uploaded. An active segment is normally sealed when it reaches `segment.bytes` or the
-deadline for its upload, but twenty active segments can fill a volume before either happens. Sealing some of them early lets
-their bytes move from right to left in this picture of a log:
+A tiered log can delete a segment from the broker's volume after uploading it. Only a sealed segment can be uploaded. An
+active segment is normally sealed when it reaches `segment.bytes` or the deadline for its upload, but twenty active segments
+can fill a volume before either happens. Sealing some of them early lets their bytes move from right to left in this picture
+of a log:
 
     |-- released --|-- backlog --|-- active --|
       in the bucket   sealed, and    not sealed

@@ -1,10 +1,10 @@
 """Sums the records that a group has lost, skipped or given up, by group and topic.
 
-Records are *lost* if they were deleted before the group read them. They are *skipped* if they still existed, but the group
-jumped over them after a loss. A share group *gives up* a record by dropping it or by copying it to a dead-letter topic.
+Records are *lost* if they were deleted before the group read them. Skipped records, in contrast, still existed. A share
+group *gives up* a record by dropping it or by copying it to a dead-letter topic.
 
 The broker's metrics report these sums. For a consumer group, the coordinator has the whole count (`topic_losses`). A share
-group has a *start offset* in each partition, below which it has finished all records, and its loss has two parts:
+group's loss in a partition has two parts, which depend on its start offset:
 
 - The start offset is still below the log start. The coordinator reports the distance between them (`topic_losses`).
 - The start offset has moved past deleted records. The partition's leader reports their number (`passed_by_share_groups`).

@@ -5,9 +5,8 @@
     /v1/tiers         `TierReport`       the size of each topic, over the partitions that this broker leads
     /v1/storage       `storage_report`   the usage of the volume, and whether producers are throttled
 
-A broker stores its logs on its *volume*. The leader of a *tiered* partition also uploads the log to the bucket. A new
-leader must load the partition's manifest before it knows the sizes and offsets in the bucket. Records that are not uploaded
-yet are called *unprotected*, because only the volumes have them.
+A broker stores its logs on its *volume*. A tiered partition's new leader must load the manifest before it knows the sizes
+and offsets in the bucket. Records that are not uploaded yet are called *unprotected*, because only the volumes have them.
 
 This module does no I/O and reads no clock. The caller passes the time.
 """

@@ -1,9 +1,8 @@
 """Finds out how far the share groups that this broker coordinates have read, so that `group_lag` can compute their lag.
 
-A share group (KIP-932) has no committed offsets. Its position in a partition is a *start offset*, below which all
-records are finished. The group coordinator knows which share partitions exist, but their state is stored by share
-coordinators, which may be other brokers. A share coordinator returns a *summary* of that state: the start offset, and the
-number of finished records after it.
+A share group (KIP-932) has start offsets instead of committed offsets. The group coordinator knows which share partitions
+exist, but their state is stored by share coordinators, which may be other brokers. A share coordinator returns a
+*summary* of that state: the start offset, and the number of finished records after it.
 
 Reading every summary each time could take too long, so `ShareProgress` keeps the last summary of each share partition
 and updates them in rotation. The caller calls `refresh`, which reads as many as its limits allow, and then `by_topic`.

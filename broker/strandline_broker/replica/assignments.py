@@ -3,9 +3,8 @@
 The source is the broker's view. A broker may have thousands of partitions, while most changes of the view affect one topic.
 The assignments are therefore kept by topic name, and only the names that have changed are examined.
 
-One name can stand for several topics. A deleted topic is not removed at once. It stays hidden from clients, so that
-the deletion can be undone, and its partitions are still replicated until it is purged. Meanwhile, a user may create a
-new, *visible* topic with the same name.
+One name can stand for several topics. A deleted topic stays hidden until it is purged, and its partitions are still
+replicated. Meanwhile, a user may create a new, *visible* topic with the same name.
 
 A cluster state must be on the broker's disk before it takes effect, so the replica manager updates in three steps:
 

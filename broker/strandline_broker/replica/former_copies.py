@@ -8,7 +8,7 @@ broker can need it:
 
 The record, which has the leader epoch at the time of the deletion, protects against this sequence:
 
-1. An administrator backs up the PartitionSet, the object that lists the partition's replicas and its ISR.
+1. An administrator backs up the PartitionSet, which lists the partition's replicas and its ISR.
 2. The partition moves to other brokers, and this broker deletes its log.
 3. The backup is restored. It lists this broker as in sync, so this broker could be elected with an empty log.
 

@@ -28,8 +28,8 @@ With `Fsync`, the high watermark follows the *synced* end, so consumers see only
 unsynced records so that their sync overlaps with the leader's. This is safe because a crashed leader returns in a new
 epoch, in which the replicas compare their logs.
 
-A *tiered* partition keeps its older records in the bucket. Timestamp lookups therefore search the bucket too. Until a new
-leader has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
+In a tiered partition, timestamp lookups search the bucket too. Until a new leader has loaded the manifest, requests that
+need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
 All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
 makes them durable. Truncations and new log start offsets complete in threads (design section 6.5).

@@ -1,9 +1,8 @@
 """Ends the transactions that a mirror has left open in a promoted topic (design section 6.8).
 
-A mirror copies a topic from another cluster. *Promoting* the topic stops the copying and lets local producers write. A
-copied transaction that is open at that moment would block `read_committed` consumers forever, because its coordinator
-is in the other cluster. The partition's leader therefore writes the commit or abort marker itself. Copied producer ids
-have `MIRRORED_PRODUCER_BIT`, so every new leader finds these transactions without stored state.
+A copied transaction that is open at the topic's promotion would block `read_committed` consumers forever, because its
+coordinator is in the other cluster. The partition's leader therefore writes the commit or abort marker itself. Copied
+producer ids have `MIRRORED_PRODUCER_BIT`, so every new leader finds these transactions without stored state.
 
 The outcome depends on whether the transaction's first record was uploaded to the bucket (tiered storage):
 

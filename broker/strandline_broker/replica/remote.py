@@ -1,8 +1,8 @@
 """The interfaces through which a partition reads its records in the bucket, and the errors of such reads.
 
-With tiered storage, the leader uploads a partition's records to the bucket. Each *segment object* there contains a range of
-offsets, and the partition's manifest lists these objects. The replication code knows neither format. It reads records
-through `RemoteLog`, and a new replica gets its initial state through `TierBootstrap`.
+Each *segment object* in the bucket contains a range of offsets, and the partition's manifest lists these objects. The
+replication code knows neither format. It reads records through `RemoteLog`, and a new replica gets its initial state
+through `TierBootstrap`.
 
 The production implementations build on `strandline_tiered`, and tests substitute simpler ones. A `RemoteLog` does its own
 chunking and caching (design section 7.4). No method blocks the event loop, but each may be as slow as the bucket.

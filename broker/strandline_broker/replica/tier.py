@@ -1,7 +1,7 @@
 """Tracks which records of a partition are in the bucket, and which of them a replica may delete from its volume.
 
-With tiered storage, the leader uploads records to the bucket and lists the uploaded objects in a manifest. Replicas
-may then *offload* these records, which means deleting their local copies. Three offsets divide the log:
+Once the leader has uploaded records and listed them in a manifest, replicas may *offload* them, which means
+deleting their local copies. Three offsets divide the log:
 
     log start              local log start         tiered through              log end
         |── only in the bucket ──|──── in both places ────|── must stay on the volume ──|

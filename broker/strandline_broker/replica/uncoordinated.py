@@ -9,8 +9,7 @@ and `read_committed` consumers wait at its first record forever. The leader writ
 | was open while its topic was hidden | its coordinator may have skipped this partition | `abort_orphan` |
 | was copied by a mirror, and the topic is promoted | its coordinator is in another cluster | `end_mirrored_transaction` |
 
-A mirror copies a topic from another cluster until the topic is *promoted*. Before that, the topic *follows* the mirror and
-gets its markers from the source cluster.
+Until its promotion, a mirrored topic *follows* the mirror and gets its markers from the source cluster.
 
 The functions that write a marker raise KafkaError(KAFKA_STORAGE_ERROR).
 """

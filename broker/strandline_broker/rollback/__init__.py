@@ -1,6 +1,6 @@
 """Detects that the volume or the cluster store is an older copy, and rebuilds the store (design sections 11.4 and 11.5).
 
-A *rollback* is the replacement of the cluster store by an older copy, as in a restore of etcd. A broker that followed such
+A rollback is the replacement of the cluster store by an older copy, as in a restore of etcd. A broker that followed such
 a store would reuse leader epochs and could lose records. The modules of this package share these terms:
 
 | term | meaning |

@@ -1,8 +1,8 @@
 """Reconciles the two histories that a partition can have after the cluster store was restored from a backup.
 
-One history is what really happened after the backup. It survives in the brokers' views of the cluster, and the broker
-with the newest view, the *donor*, writes it back to the store. The other history starts from the backup and continues
-in the restored store, if brokers have acted on that store. The functions here compare the two, and do no I/O.
+One history is what really happened after the backup. It survives in the brokers' views of the cluster, and the donor
+writes it back to the store. The other history starts from the backup and continues in the restored store, if brokers
+have acted on that store. The functions here compare the two, and do no I/O.
 
 A *witness* is a broker that shares the donor's history. It froze before it acted on the restored store. Every other broker
 is *overruled*. It may have accepted the restored store, and may have led partitions in epochs that the donor's history has

@@ -5,7 +5,7 @@ and publishes its incident and phase in the ClusterState. Each frozen broker tak
 
 1. It compares its whole view with the store, to find evidence of the rollback.
 2. It *announces* in its Lease how new its view is. The controller chooses the brokers with the newest views as
-   *donors*.
+   donors.
 3. If it is a donor, it writes its objects back to the store (`rollback.write_back`). If only some PartitionSets were
    lost, every broker writes its copies of those instead (`rollback.lost_write_back`).
 4. It waits for the last write, which starts a new era.

@@ -1,8 +1,7 @@
 """Writes a broker's view of the cluster back to a store that was restored from a backup (design section 11.5).
 
-After such a rollback, all brokers freeze their views. For each kind of object, the controller names a *donor*, the broker
-whose view has the newest objects of that kind. The kinds are written in the order PartitionSets, AccessRules, ClusterState.
-The last write ends the write-back.
+After such a rollback, all brokers freeze their views. For each kind of object, the controller names a donor. The kinds are
+written in the order PartitionSets, AccessRules, ClusterState. The last write ends the write-back.
 
 A donor takes these steps for its kind:
 

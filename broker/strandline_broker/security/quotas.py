@@ -7,9 +7,9 @@ A quota applies to a user, a client id, both, or a default. For each limit, the 
     3  user                             7  client id
     4  default user, client id          8  default client id
 
-The user or client id on which a quota is set is its *entity*, and determines which clients share the quota. All clients of
-a user share a user quota (3, 6), and all clients with one client id share a client id quota (7, 8). A default is not a
-shared pool; it applies to each user or client id separately.
+A quota's entity determines which clients share the quota. All clients of a user share a user quota (3, 6), and all clients
+with one client id share a client id quota (7, 8). A default is not a shared pool; it applies to each user or client id
+separately.
 
 A `Meter` measures the usage of the clients that share a quota, over a window of ten full seconds plus the current one.
 A client that exceeds its quota is not rejected, but delayed until its average is back at the limit. At 1 MB/s, an

@@ -1,8 +1,8 @@
 """Keeps the disk of a broker with tiered storage from filling up.
 
-A segment can be deleted locally once it has been uploaded to the bucket. A log's active segment must first be *sealed*,
-which closes it for appends. *Local retention* is the setting that decides how long uploaded segments stay on the disk.
-The disk has two thresholds: producers are throttled at the first and rejected at the second.
+A segment can be deleted locally once it has been uploaded to the bucket. A log's active segment must first be sealed.
+*Local retention* is the setting that decides how long uploaded segments stay on the disk. The disk has two thresholds:
+producers are throttled at the first and rejected at the second.
 
 `DiskSpace` applies local retention promptly, measures the disk every second, and takes these steps as the disk fills:
 

@@ -1,9 +1,8 @@
 """Registers the broker in the cluster and maintains its Lease, from `starting` until its release.
 
-Each broker holds a Kubernetes Lease in the *store*, which is where the cluster state is kept. Renewing the Lease shows
-that the broker is alive, and its contents tell the controller and other brokers the broker's addresses and condition.
-The view is *fresh* once it has been read from the store; before that, it holds at most the state that was last saved on the
-volume.
+Each broker holds a Kubernetes Lease in the cluster store. Renewing the Lease shows that the broker is alive, and its
+contents tell the controller and other brokers the broker's addresses and condition. The view is *fresh* once it has been
+read from the store; before that, it holds at most the state that was last saved on the volume.
 
 A starting broker waits for the current cluster state, then for its Lease, and finally for its own preparation unless a
 partition needs it. While the store is unavailable, the broker serves from its saved state (invariant 3). No step therefore

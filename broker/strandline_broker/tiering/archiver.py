@@ -1,8 +1,7 @@
 """Keeps the bucket up to date with one partition, for as long as this broker leads it in one leader epoch.
 
-With tiered storage, the leader uploads each sealed segment, which is a segment that no longer grows. It also writes the
-partition's manifest. Local segments may be deleted afterwards, and their records are then *offloaded*: they exist only in
-the bucket.
+The leader uploads each sealed segment, and writes the partition's manifest. Local segments may be deleted afterwards, and
+their records are then *offloaded*: they exist only in the bucket.
 
 The rules that make this safe across leader changes are a pure state machine, the *protocol*
 (`strandline_tiered.protocol.machine`, design 7.3). `Archiver` is the loop around it that does the I/O:

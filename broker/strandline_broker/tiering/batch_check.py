@@ -1,8 +1,8 @@
 """Checks that a segment object in the bucket contains valid record batches.
 
-A segment object consists of the segment's log, which is a series of record batches, followed by its indexes. The manifest
-has an *entry* for the object, which says what offsets to expect in it. A broker's scrub and the `--deep` option of the
-command line compare the two with a `BatchCheck`.
+A segment object consists of the segment's log, which is a series of record batches, followed by its indexes. The object's
+entry in the manifest says what offsets to expect in it. A broker's scrub and the `--deep` option of the command line
+compare the two with a `BatchCheck`.
 
 An object can be large, so the check takes the log in chunks, which may end in the middle of a batch:
 

@@ -3,9 +3,8 @@
 Each broker has one `BucketReader`, which owns the caches. It creates a `BucketLog` for each tiered partition that the
 broker leads. The replica code uses the two through the interfaces `TierBootstrap` and `RemoteLog`.
 
-Each *part* of a partition's manifest is a page or an *entry*, which is a range of offsets in one segment object. A segment
-object has the segment's batches, followed by a *tail* with its indexes and producer state. A *position* is a byte offset
-within a segment object.
+A segment object has the segment's batches, followed by a *tail* with its indexes and producer state. A *position* is a
+byte offset within a segment object.
 
 Reading an offset takes three steps:
 

@@ -1,9 +1,8 @@
 """Finds out how old the uploaded records of a partition are, so that `retention.ms` deletes none of them too early.
 
-A partition's manifest lists *parts*. A part is an *entry*, which names one segment object, or a page of older entries.
-The manifest has the highest timestamp in each part's batch headers. Some producers leave that header field unset, so it
-can prove that a part is new, but not that it is old (`log.record_times`). The time of a part therefore comes from the
-first of these sources that is available:
+For each of its parts, a partition's manifest has the highest timestamp in the batch headers. Some producers leave
+that header field unset, so it can prove that a part is new, but not that it is old (`log.record_times`). The time of
+a part therefore comes from the first of these sources that is available:
 
 1. The object's name, into which an upload puts the time of the newest record.
 2. The records themselves. They are read once, and only when the headers suggest that the part has expired.

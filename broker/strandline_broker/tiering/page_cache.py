@@ -1,8 +1,8 @@
 """An in-memory cache for objects of the bucket that are expensive to fetch and decode.
 
-`bucket_log.BucketReader` uses it for manifest pages, the objects that list a partition's older segments. Many consumers
-may need the same page at the same moment, so concurrent requests for one key share a single load. Objects in the bucket
-are immutable, so a cached value never becomes stale, and leaves the cache only to make room.
+`bucket_log.BucketReader` uses it for manifest pages. Many consumers may need the same page at the same moment, so
+concurrent requests for one key share a single load. Objects in the bucket are immutable, so a cached value never
+becomes stale, and leaves the cache only to make room.
 """
 
 from __future__ import annotations

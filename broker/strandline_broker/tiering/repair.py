@@ -10,8 +10,7 @@ volumes. Each archiver has a `BucketRepair`, to which `BucketScrub` passes the u
 
 The module uses these terms:
 
-- A *part* of a manifest is a page or an *entry*, which names a segment object. The *draft* is the content of the next
-  manifest.
+- The *draft* is the content of the next manifest.
 - A *guarded range* has offsets that every replica keeps on its volume in spite of local retention. A new leader inherits
   the ranges of its predecessor, until it has verified their objects.
 - A *review* compares the known damage with the newest manifest, forgets what has been replaced, and takes the next step.

@@ -9,9 +9,9 @@ records, so the leader looks for damage early, and once more before the local co
 | last check | before local retention deletes records | their objects, or only the footers if the store checked them |
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
 
-A *part* of a manifest is a page or an *entry*, which names a segment object. A *guarded range* has offsets that every
-replica keeps on its volume because its objects are unusable. A *successor* is a leader of a later epoch. It may delete
-objects that this leader's manifest still lists, so a missing object counts as damage only if the bucket shows no successor.
+A *guarded range* has offsets that every replica keeps on its volume because its objects are unusable. A *successor* is a
+leader of a later epoch. It may delete objects that this leader's manifest still lists, so a missing object counts as damage
+only if the bucket shows no successor.
 
 The archiver's own periodic scrub deletes the objects that no manifest references. It passes its listing through
 `examine` first, so that the same listing also reveals missing objects.

@@ -1,8 +1,7 @@
 """Keeps the definition of every topic in the bucket, so that a restore can recreate the topics.
 
-A *topic manifest* is a small object with a topic's configuration, partition count and replication factor. Every topic
-has one, including untiered and internal topics, whose partition count a restore also needs. Each broker runs a
-`TopicRecorder`, which writes the manifests of the topics whose partition 0 the broker leads.
+Every topic has a topic manifest, including untiered and internal topics, whose partition count a restore also needs.
+Each broker runs a `TopicRecorder`, which writes the manifests of the topics whose partition 0 the broker leads.
 
 The definition comes from the topic's PartitionSets in the broker's view of the cluster. The first slice, the *head*, has
 the configuration and partition 0. A manifest is *due* if the view differs from what this broker last stored. That happens:

@@ -1,8 +1,8 @@
 """Copies sealed log segments into the bucket, as one object each.
 
-A segment is *sealed* once the log has rolled to a newer one. Each tiered partition has an archiver on its leader,
-which decides what to upload. All archivers of a broker share one `SegmentUploader`, so that the limits on concurrency
-and bandwidth apply to the broker as a whole. An upload has these steps:
+Each tiered partition has an archiver on its leader, which decides what to upload. All archivers of a broker share one
+`SegmentUploader`, so that the limits on concurrency and bandwidth apply to the broker as a whole. An upload has these
+steps:
 
 1. Wait for a free upload slot.
 2. Read the segment once, to compute a checksum of each piece.

@@ -20,7 +20,7 @@ ignore them.
 | the value | the producer's last epoch (KIP-360), if any | the next coordinator recognizes a retried InitProducerId |
 
 Version 1 is *flexible*. Its strings and arrays store their length plus one as a varint, with 0 for null, and each structure
-ends with a list of optional, numbered *tagged fields*. Version 0 has fixed-size lengths and no tagged fields.
+ends with tagged fields. Version 0 has fixed-size lengths and no tagged fields.
 
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.
 """

@@ -2,7 +2,7 @@
 
 Each kind of request, such as Produce, is an *API* with a numeric key and a range of versions. A client asks for the
 broker's ranges with ApiVersions, and then uses the highest version that both sides know. From some version on, most APIs
-are *flexible*: they encode lengths as varints, and allow optional *tagged fields* (KIP-482).
+are *flexible*: they encode lengths as varints, and allow tagged fields (KIP-482).
 
 `KAFKA_RANGES` lists what the protocol allows, and a `Registry` narrows that to what this broker serves. The same registry
 supplies the ApiVersions response and checks each incoming request, so the two cannot disagree. Client libraries infer a

@@ -1,8 +1,7 @@
 """The codec for AppendMirrored, Strandline's own request for copying batches into a topic with their offsets unchanged.
 
-A *mirror* keeps a copy of a topic of another cluster, the *source*. Its copier fetches batches from the source, and
-sends them to the leaders of the *target* topic in this cluster. Produce cannot do that job, because it assigns new
-offsets.
+A mirror's copier fetches batches from the *source* cluster, and sends them to the leaders of the *target* topic in
+this cluster. Produce cannot do that job, because it assigns new offsets.
 
 Each append states where the copier believes that the target's log ends, and the leader appends only if that is true. A
 repeated request therefore cannot duplicate records. The response reports the partition's offsets, from which the copier

@@ -1,4 +1,4 @@
-"""The optional, numbered *tagged fields* that only some Fetch requests and responses have.
+"""The optional, numbered tagged fields that only some Fetch requests and responses have.
 
 With Kafka's own fields, a leader tells a client where its log diverges (KIP-595) and which broker is the current leader
 (KIP-951).

@@ -7,7 +7,7 @@ anything is sliced or allocated. `wire.reader` handles the usual cases itself, a
 A *varint* has seven bits in each byte, lowest first, and the high bit marks that another byte follows. A signed varint is
 *zigzag* encoded: 0, -1, 1, -2 become 0, 1, 2, 3. The *flexible* versions of an API use *compact* strings and arrays, which
 start with a varint of their length plus one, so that 0 means null. In these versions, each structure ends with a block of
-optional *tagged fields*: their count, and then the tag, size and bytes of each.
+optional tagged fields: their count, and then the tag, size and bytes of each.
 
 Source: https://kafka.apache.org/protocol#protocol_types, KIP-482 (compact types and tagged fields).
 """

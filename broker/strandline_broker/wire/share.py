@@ -1,10 +1,9 @@
 """The hand-written codecs for ShareFetch and ShareAcknowledge, versions 1 and 2.
 
-The members of a share group read the same partitions together, like the consumers of a queue (KIP-932). ShareFetch
-*acquires* records, which locks them for one member for a limited time. The member then *acknowledges* each record, in
-its next ShareFetch or in a ShareAcknowledge request. The *acknowledge type* tells the outcome, such as accept, release
-or reject. A *renewal* extends the lock instead. The broker remembers the partitions of a member in a *share session*,
-so a request lists only the changes.
+ShareFetch *acquires* records, which locks them for one member of a share group (KIP-932) for a limited time. The
+member then *acknowledges* each record, in its next ShareFetch or in a ShareAcknowledge request. The *acknowledge type*
+tells the outcome, such as accept, release or reject. A *renewal* extends the lock instead. The broker remembers the
+partitions of a member in a *share session*, so a request lists only the changes.
 
 A share consumer makes one of these round trips for every few hundred records. As in Fetch, records are never copied: a
 response is a list of parts, some of which are file ranges.

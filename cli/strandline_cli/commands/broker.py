@@ -1,7 +1,7 @@
 """`strandline broker`: runs one broker in the current process, until the process receives SIGTERM.
 
-Users rarely type this command. It is the entry point of a broker's container in Kubernetes, and `strandline dev`, the
-*supervisor* of a local cluster, starts it once for each broker.
+Users rarely type this command. It is the entry point of a broker's container in Kubernetes, and `strandline dev`
+starts it once for each broker.
 
 The module imports none of the dependencies of other commands, which would slow down every start of a broker.
 """

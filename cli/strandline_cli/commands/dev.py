@@ -1,6 +1,6 @@
 """`strandline dev`: runs a whole cluster on one machine, without Kubernetes.
 
-The command's process becomes the *supervisor*, which runs each broker as a child process and does the work that
+The command's process becomes the supervisor, which runs each broker as a child process and does the work that
 Kubernetes and the operator do elsewhere. This module covers the start:
 
 1. Check the options, so that a mistake is reported before anything is stored or started.

@@ -1,8 +1,8 @@
 """`strandline groups`: lists, describes, configures and deletes consumer groups and share groups.
 
-A consumer group stores one committed offset for each partition. A share group consumes a topic like a queue, so it
-stores a start offset and a delivery count for the records in progress. For both types, the *lag* is the number of
-records that the group has yet to consume.
+A consumer group stores one committed offset for each partition. A share group stores a start offset and a delivery
+count for the records in progress. For both types, the *lag* is the number of records that the group has yet to
+consume.
 
 The commands use Kafka's admin API, so they work with any cluster. This module defines `list`, `describe`, `alter` and
 `delete`. The first two leave the reading and printing to `group_listing` and `group_description`. The last two check

@@ -2,7 +2,7 @@
 
 A quota consists of an entity and its limits:
 
-- The *entity* says which clients the quota applies to: a user, a client id, both, or an IP address. It is a mapping
+- The entity says which clients the quota applies to: a user, a client id, both, or an IP address. It is a mapping
   such as `{"user": "alice", "client-id": None}`. The name None is the *default*, which stands for every name that has
   no quota of its own. A type that the mapping lacks is not part of the entity at all.
 - The *limits* are numbers under Kafka's *keys*, such as `{"producer_byte_rate": 1048576}`.

@@ -8,7 +8,7 @@ The administrator decides with one of two annotations on the Cluster, and each i
 
     option                  annotation                 meaning
     --accept INCIDENT       ANNOTATION_ACCEPT          accept the consequences that the status describes
-    --from INCIDENT/BROKER  ANNOTATION_RECOVER_FROM    continue with the history of this broker, the *donor*
+    --from INCIDENT/BROKER  ANNOTATION_RECOVER_FROM    continue with the history of this broker, the donor
 
 This command only checks that the incident is open and writes the annotation. The cluster acts on it afterwards.
 """

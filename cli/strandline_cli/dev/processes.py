@@ -1,7 +1,6 @@
 """Configures, starts and supervises the broker processes of `strandline dev`.
 
-`strandline dev` runs a cluster on one machine, with each broker as a child process. The parent is called the
-*supervisor*, and does for these processes what a kubelet does for pods. It uses this module in these steps:
+The supervisor does for the brokers' processes what a kubelet does for pods. It uses this module in these steps:
 
 1. `stop_orphans` stops *orphans*, the brokers that a killed supervisor has left running.
 2. `read_stored` reads from the cluster store how many brokers to start.

@@ -1,8 +1,7 @@
 """Plans a restore, and copies the objects of the old cluster (the *source*) to the new cluster's prefix of the bucket.
 
-In the bucket, each partition has segment objects and a manifest. Each topic has a *topic manifest* with its settings.
-`Copy.prepare` reads the manifests and decides what to restore, and `Copy.run` writes the objects. Design 7.7 has the
-background.
+`Copy.prepare` reads the manifests of the topics and partitions, and decides what to restore. `Copy.run` writes the
+objects. Design 7.7 has the background.
 
 The source may still be running, so it may delete an object between the plan and the copy. `Copy.run` therefore works in
 *rounds*:

@@ -1,8 +1,8 @@
 """Builds the segment object that takes the place of lost records in a restored partition.
 
-A partition's manifest lists its segment objects, and their offsets must be contiguous. If an object is lost and the
-user accepts that, the restore covers its offsets (the *gap*) with a *filler*. A filler consists of empty batches, which
-consumers skip as they do in a compacted log.
+The offsets of the segment objects in a manifest must be contiguous. If an object is lost and the user accepts that, the
+restore covers its offsets (the *gap*) with a *filler*. A filler consists of empty batches, which consumers skip as they
+do in a compacted log.
 
 The lost object may also have had commit and abort markers. Suppose that a transaction has records at offsets 90 to
 99, and its abort marker was at 120, in a gap from 100 to 199. Without that marker, the transaction would stay open, or

@@ -1,8 +1,7 @@
 """Works out how to restore a partition some of whose objects are missing or damaged (design 7.7).
 
-In the bucket, a partition's manifest has an *entry* for each segment object, with the offsets that the object covers. A
-listed object can be absent. For example, an asynchronously replicated bucket receives objects in any order, so a manifest
-may arrive before its segments.
+A segment object that a manifest lists can be absent from the bucket. For example, an asynchronously replicated bucket
+receives objects in any order, so a manifest may arrive before its segments.
 
 A *gap* is a range of offsets that the manifest lists and that no usable object has. `without_unusable_objects` finds the
 gaps, and returns a manifest that can be restored. All remaining records keep their offsets:

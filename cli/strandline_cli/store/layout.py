@@ -1,7 +1,7 @@
 """The data directory of `strandline dev`: its layout and lock, and the allocation of ports.
 
-The *supervisor* is the `strandline dev` process, which starts and watches the broker processes. It locks the directory,
-so that only one cluster runs from it. Other commands open the store in the same directory without taking that lock.
+The supervisor locks the directory, so that only one cluster runs from it. Other commands open the store in the same
+directory without taking that lock.
 
     DIR/lock                  locked while a supervisor runs; contains its pid
     DIR/cluster.db            the cluster store

@@ -7,7 +7,7 @@ keeps its own view, so the brokers can repair the store:
 1. A broker that finds the store older than its view *freezes* the view, which means that it stops applying the store's
    changes. It announces that with a `FrozenView` in its Lease, and the other brokers then freeze too.
 2. The controller starts a `Recovery` on the ClusterState, and waits for the announcements.
-3. For each kind of object, the controller chooses a *donor*, the broker with the newest copies. The donors write their
+3. For each kind of object, the controller chooses a donor, the broker with the newest copies. The donors write their
    copies back to the store.
 4. The brokers follow the store again. They do not write back the Cluster, Topics and Users, and applying old versions of
    those could undo the repair. The recovery is therefore *held* until those objects agree with the repaired state, or until

@@ -1,7 +1,7 @@
 """What the controller's decisions produce: descriptions of writes to the cluster store, and notices for users.
 
 The functions that decide what to do perform no I/O. They return *actions* (`Create`, `Patch` and `Delete`), and the
-*writer* applies those afterwards. One cycle of reading the state, deciding and writing is a *pass*.
+*writer* applies those afterwards.
 
 The state may change between a decision and its write. A patch or a deletion therefore carries the object's UID and the
 values that the decision relied on, and the store rejects it if they differ. That makes an action harmless if it is applied

@@ -1,6 +1,6 @@
 """The controller's top-level decision, which turns a snapshot of the cluster (`World`) into writes to the store.
 
-In each *pass*, the control loop builds a `World`, calls `decide`, and applies the actions in the resulting `Decision`.
+In each pass, the control loop builds a `World`, calls `decide`, and applies the actions in the resulting `Decision`.
 `decide` performs no I/O and looks only at the current state, never at the events that led to it. Unfinished work is visible
 in the stored objects, so the next pass continues it, even in another process. Two controllers that see the same world
 decide the same, and the preconditions of each write let only one of them succeed.

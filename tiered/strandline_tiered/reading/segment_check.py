@@ -1,11 +1,11 @@
 """Checks that a segment object in the bucket is the one that a manifest describes.
 
-A manifest has one *entry* for each uploaded segment. A segment object begins with the *log*, which is the record batches.
-The *tail* follows with the indexes and a checksum for each block of the log, and ends in a *footer* that summarizes the
-segment. Verification checks stored objects with this module, and a restore checks its copies.
+A segment object begins with the *log*, which is the record batches. The *tail* follows with the indexes and a checksum
+for each block of the log, and ends in a *footer* that summarizes the segment. Verification checks stored objects with
+this module, and a restore checks its copies.
 
-`check_segment` compares the object's size and footer with the entry, using one small request. `check_deeply` reads every
-byte and verifies all sections and block checksums. It holds `READ_BYTES` of the log in memory at a time.
+`check_segment` compares the object's size and footer with its manifest entry, using one small request. `check_deeply`
+reads every byte and verifies all sections and block checksums. It holds `READ_BYTES` of the log in memory at a time.
 
 This package does not parse record batches, so a caller that wants them verified supplies a `LogCheck`.
 """

@@ -1,12 +1,8 @@
 """Checks that the data in a bucket is complete and intact, so that a user learns of damage before a restore.
 
-The objects of a bucket refer to each other, and the check follows these references:
-
-- A manifest has one *entry* for each uploaded segment. The *parts* of a manifest are its direct entries and its references
-  to pages.
-- A *topic manifest* holds the configuration of a topic. It is a *topic tombstone* if it marks the topic as deleted.
-- A restore point names a manifest and an end offset for each partition, which together are a consistent state of the
-  cluster. Its manifests may be older than the newest ones.
+The objects of a bucket refer to each other, and the check follows these references. A manifest names segment objects
+and pages. A restore point names a manifest and an end offset for each partition. Its manifests may be older than the
+newest ones.
 
 Verification only reads and needs no broker, but brokers may run meanwhile. A leader deletes objects that its newest
 manifest no longer needs, which looks like damage to a check of an older manifest. An apparent problem is therefore

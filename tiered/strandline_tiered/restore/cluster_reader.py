@@ -1,8 +1,8 @@
 """Reads what a lost cluster has left in the bucket. This is the first step of a restore, and it writes nothing.
 
-For each topic, it reads the newest *topic manifest*, which holds the configuration. For each partition, it reads the
-newest manifest and its pages. The result is the input of `plan`. Damage is recorded in the result instead of being raised,
-so that the user can still restore the other topics.
+For each topic, it reads the newest topic manifest. For each partition, it reads the newest manifest and its pages. The
+result is the input of `plan`. Damage is recorded in the result instead of being raised, so that the user can still restore
+the other topics.
 
 `read_cluster` holds all manifests and pages in memory, which takes a few hundred bytes per segment, along with the
 committed offsets of all groups.

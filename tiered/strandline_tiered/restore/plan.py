@@ -5,13 +5,9 @@ A restore has three steps. `cluster_reader` describes the old cluster's objects 
 on the bucket's content and the target. An interrupted restore can therefore resume, and never writes different content
 under the same key (design invariant 4).
 
-The plan is made of these objects:
-
-- A manifest has one *entry* for each uploaded segment. The *parts* of a manifest are its direct entries and its references
-  to pages.
-- A *topic manifest* holds a topic's configuration. A *topic tombstone* is a topic manifest that marks the topic as deleted.
-  The records of a deleted topic stay in the bucket until the topic is purged.
-- A *snapshot* holds the committed offsets of the groups in one partition of an internal topic.
+The plan is made of manifests, topic manifests, topic tombstones and snapshots. A *snapshot* holds the committed offsets
+of the groups in one partition of an internal topic. The records of a deleted topic stay in the bucket until the topic is
+purged.
 
 The plan follows these rules:
 

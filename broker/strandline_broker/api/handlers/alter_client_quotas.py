@@ -6,8 +6,8 @@ entities, for names longer than 512 bytes, for quotas that a User resource decla
 
 Version notes: v1 flexible.
 
-A quota belongs to an *entity*, which is a user, a client id, or a pair of both. It consists of *limits*, such as
-`producer_byte_rate`. Each entry of a request names one entity and the limits to set or remove.
+An entity's quota consists of *limits*, such as `producer_byte_rate`. Each entry of a request names one entity
+and the limits to set or remove.
 
 The handler first validates each entry on its own, and then stores all valid entries in one write. An invalid entry gets its
 own error and does not affect the others. The valid entries share the result of the write.

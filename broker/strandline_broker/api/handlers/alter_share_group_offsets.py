@@ -3,8 +3,7 @@
 Differences from Kafka: a negative start offset gets INVALID_REQUEST. As in Kafka, the group must be empty, and is created
 if it does not exist.
 
-A share group consumes a partition like a queue, and its *start offset* is the offset before which it has finished all
-records. An administrator sets the start offsets to replay or skip records.
+An administrator sets a share group's start offsets to replay or skip records.
 
 The handler builds the whole response first, with one row for each partition. A partition that is denied, unknown or invalid
 has its error from the start. The others are passed to the group coordinator, which runs one change of a group at a time,

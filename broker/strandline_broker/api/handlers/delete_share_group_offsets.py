@@ -2,8 +2,8 @@
 
 Differences from Kafka: a deletion that fails halfway is completed in the background.
 
-A share group keeps *state* for each partition that it consumes: its start offset, and what it has delivered and
-acknowledged since. This request deletes that state for whole topics. The group must have no members.
+This request deletes a group's share state, including its start offsets, for whole topics. The group must have
+no members.
 
 The handler rejects denied and unknown topics itself. It passes the others to the group coordinator, which runs one change
 of a group at a time. The coordinator reports a result for each partition, but the response has only one row for each topic.

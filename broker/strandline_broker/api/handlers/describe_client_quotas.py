@@ -4,8 +4,8 @@ Differences from Kafka: IP quotas are not supported, so none are listed.
 
 Version notes: v1 flexible.
 
-A quota belongs to an *entity*, which is a user, a client id, or a pair of both. In place of a name, an entity can have the
-*default*, which applies to every user or client id without a quota of its own.
+In place of a name, a quota's entity can have the *default*, which applies to every user or client id without a quota of
+its own.
 
 A request is a filter with at most one *component* for each entity type. A component matches one name, the default, or
 anything. For example, the filter user="alice" matches the quota of that user, and also the quota of that user with the

@@ -5,9 +5,9 @@ A row whose lag cannot be computed has the error and still has its start offset.
 
 Version notes: v1 lag (KIP-1226).
 
-A share group consumes a partition like a queue, so it can finish records out of order. Its *start offset* is the offset
-before which it has finished all records. Its *lag* is the number of offsets that it has yet to finish. With a start offset
-of 100, 5 later records finished and a high watermark of 120, the lag is 15.
+A share group consumes a partition like a queue, so it can finish records out of order. Its *lag* is the number of offsets
+that it has yet to finish. With a start offset of 100, 5 later records finished and a high watermark of 120, the lag is
+15.
 
 These numbers are spread over several brokers, so the handler fills in the response in three steps:
 

@@ -8,8 +8,7 @@ Version notes: v2 transaction version, which determines how a marker's epoch is 
 Transaction coordinators send this request to partition leaders. Administrators also send it to abort a hanging transaction
 (`kafka-transactions abort`).
 
-A marker is a control record that commits or aborts a producer's open transaction in one partition. Consumers with read
-committed cannot read past the start of a transaction until its marker is written.
+Consumers with read committed cannot read past the start of a transaction until its marker is written.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The values of these records use Kafka's flexible encoding (KIP-482), which has t
 
 - An array, a string or a byte string begins with its length plus one, as an unsigned varint. A 0 stands for null. The
   string "ab" is therefore `03 61 62`.
-- Every structure ends with its *tagged fields*, which are optional fields that a reader may skip. They are encoded as
-  their count, followed by the number, the size and the bytes of each field.
+- Every structure ends with its tagged fields. They are encoded as their count, followed by the number,
+  the size and the bytes of each field.
 
 Each function here returns the bytes of one field, and the caller concatenates them. `Reader` has the matching methods.
 """

@@ -8,7 +8,7 @@ in advance and then only overwritten, so a group costs a single request to the v
 Each group names the tail, and a replay starts at the tail of the newest intact group. The pages below a new tail thus
 become reusable only when the group that names it is durable. One page always stays free for such a group.
 
-A ring is *sealed* after a failed write, and before it is read. A sealed ring is never written again.
+A ring is sealed after a failed write, and before it is read. A sealed ring is never written again.
 """
 
 from __future__ import annotations

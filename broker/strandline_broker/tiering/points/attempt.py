@@ -1,8 +1,7 @@
 """Runs one attempt to take a restore point, on the broker that coordinates the points (the *writer*).
 
-A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. An
-`Attempt` assigns each partition to its leader, and sends the steps that `participant` describes to all leaders. It waits
-for every response before the next step. It also confirms that no leader was replaced meanwhile.
+An `Attempt` assigns each partition to its leader, and sends the steps that `participant` describes to all leaders. It
+waits for every response before the next step. It also confirms that no leader was replaced meanwhile.
 
 A partition is *uncovered* if the point has no consistent state of it, for example because it is offline. The consequence
 depends on the partition:

@@ -1,8 +1,8 @@
 """Keeps a broker from deleting objects in the bucket that the newest restore point still needs (design section 7.8).
 
-The archiver of a partition lists the uploaded objects in a manifest. When retention or compaction drops an object from the
-manifest, the object is *condemned*. The newest restore point may name an older manifest that still has the object, so the
-deletion must wait for a newer point. Each archiver tracks this in its `Pins`:
+When retention or compaction drops an object from a partition's manifest, the object is *condemned*. The newest restore
+point may name an older manifest that still has the object, so the deletion must wait for a newer point. Each archiver
+tracks this in its `Pins`:
 
     condemned --an attempt to take a point begins--> marked --that attempt's point is stored--> deletable
 

@@ -1,7 +1,6 @@
 """One broker's steps in an attempt to take a restore point (design 7.8).
 
-A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. One broker,
-the *writer*, sends these steps to all leaders:
+One broker, the *writer*, sends these steps to all leaders:
 
 | step    | the participant |
 |---------|-----------------|

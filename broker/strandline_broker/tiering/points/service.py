@@ -1,7 +1,6 @@
 """Assembles everything that one broker does for restore points, and runs its background tasks.
 
-A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. Every
-broker has the same three components:
+Every broker has the same three components:
 
 - `PointWriter` decides when to take a point, and sends the steps to all brokers. It is active only on the *writer*, the
   broker that leads partition 0 of `__consumer_offsets`.

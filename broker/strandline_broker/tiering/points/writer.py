@@ -1,8 +1,7 @@
 """Decides when to take a restore point, stores the point in the bucket, and announces it to the cluster.
 
-A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. Only one
-broker, the *writer*, takes points. It is the leader of partition 0 of `__consumer_offsets`. A point is named by the
-writer's epoch and a sequence number, so the points of a new writer outrank those of its predecessor.
+Only one broker, the *writer*, takes restore points. It is the leader of partition 0 of `__consumer_offsets`. A point is
+named by the writer's epoch and a sequence number, so the points of a new writer outrank those of its predecessor.
 
 The writer works in *turns*, about one per interval. A successful turn has these steps:
 

@@ -1,8 +1,7 @@
 """Lets commands treat consumer groups and share groups alike.
 
-A *consumer group* assigns each partition to one member, and stores a committed offset for the partition. In a *share
-group*, members read the same partitions together and acknowledge single records. Its *start offset*, before which every
-record is finished, takes the place of the committed offset.
+A *consumer group* assigns each partition to one member, and stores a committed offset for the partition. In a share
+group, the start offset takes the place of the committed offset.
 
 The two types need different requests. librdkafka sends those for consumer groups, and the project's own client,
 `ProtocolAdmin`, sends those for share groups. `AllGroups` chooses the client by the type of the group. A command gets

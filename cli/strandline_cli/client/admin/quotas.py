@@ -1,7 +1,7 @@
 """Queries and changes client quotas (KIP-546), for `strandline quotas`.
 
-A quota limits an *entity*, which is a user, a client id, a combination of the two, or an IP address. Instead of a name,
-an entity can have the *default* of a type, which applies to every name that has no quota of its own:
+Instead of a name, a quota's entity can have the *default* of a type, which applies to every name that has no quota of
+its own:
 
     {"user": "alice"}                      the user alice
     {"user": "alice", "client-id": "etl"}  the clients of alice that have the client id etl

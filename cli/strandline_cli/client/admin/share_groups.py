@@ -1,10 +1,8 @@
 """Queries and changes share groups (KIP-932), which librdkafka's admin client neither lists nor describes.
 
-The members of a share group read the same partitions together, and acknowledge each record separately. The group
-therefore has no committed offsets. In each partition it has a *start offset*, before which it has finished with all
-records. For later records, the brokers keep *delivery state*: whether a record is acknowledged, and how often it was
-delivered. A record that still fails after the last permitted delivery is *dropped*, unless the group has a dead-letter
-topic.
+A share group has a start offset in each partition instead of a committed offset. For records from that offset on, the
+brokers keep *delivery state*: whether a record is acknowledged, and how often it was delivered. A record that still
+fails after the last permitted delivery is *dropped*, unless the group has a dead-letter topic.
 
 Commands use these functions through `all_groups`, which presents share groups and consumer groups in the same way.
 """

@@ -6,7 +6,7 @@ After the store was restored from a backup, the brokers may have a newer state t
    broker announces the view in its Lease. A view has *evidence* if its broker has itself seen that the store is older.
 2. When all brokers have announced, the controller takes the history of the newest view. The brokers that share this history
    are the *witnesses*. An administrator can instead *choose* a broker, and the controller then waits for no other broker.
-3. For each kind of object, the controller names the witness with the newest copies as the *donor*, which writes them back.
+3. For each kind of object, the controller names the witness with the newest copies as the donor, which writes them back.
 4. The donors record their own progress, and the last one starts the hold (see `hold`).
 
 A restored store issues the same resource versions again, so versions can be compared only within one era.

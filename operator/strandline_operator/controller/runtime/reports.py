@@ -2,8 +2,8 @@
 
 The pollers, the Users' controller and the *platform* (the Kubernetes reconciler, or `strandline dev`) each observe
 something that the controller cannot read itself. They pass their latest observation to a `set_` method. If the
-observation can change a decision, the method requests a *pass*, which is one run of the control loop. The pass copies the
-fields into its `World`, the snapshot from which it decides.
+observation can change a decision, the method requests a pass. The pass copies the fields into its `World`, the snapshot
+from which it decides.
 """
 
 from __future__ import annotations

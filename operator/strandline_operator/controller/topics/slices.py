@@ -2,9 +2,9 @@
 
 Slice 0 makes the topic visible to clients, so it is created last.
 
-A *pass* is one run of the controller over a snapshot of the cluster, and may create many topics. The snapshot does not
-show the writes of the pass itself, so every topic would choose the same brokers and claim the same free capacity. All
-decisions of a pass therefore share one `Placer`, which counts what has been handed out so far.
+A pass works on one snapshot of the cluster, and may create many topics. The snapshot does not show the writes of the
+pass itself, so every topic would choose the same brokers and claim the same free capacity. All decisions of a pass
+therefore share one `Placer`, which counts what has been handed out so far.
 """
 
 from __future__ import annotations
