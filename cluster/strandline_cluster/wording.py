@@ -1,7 +1,9 @@
-"""Counts and lists of names, as they appear in messages and statuses. Pure."""
+"""Counts, lists of names and spelling suggestions, as they appear in messages and statuses. Pure."""
 
 from __future__ import annotations
 
+import difflib
+import unicodedata
 from collections.abc import Iterable, Sequence
 
 
@@ -28,3 +30,11 @@ def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     if len(names) == 1:
         return f"broker {names[0]}"
     return f"brokers {', '.join(names[:-1])} and {names[-1]}"
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Return ` (did you mean "x"?)` for the known word nearest to `word`, else an empty string."""
+    by_lower = {candidate.lower(): candidate for candidate in known}
+    # NFKC maps full-width letters to ASCII.
+    near = difflib.get_close_matches(unicodedata.normalize("NFKC", word).lower(), by_lower, n=1, cutoff=0.6)
+    return f' (did you mean "{by_lower[near[0]]}"?)' if near else ""

@@ -101,12 +101,7 @@ def no_topic(
 
     This requests the list of topics from the cluster. `advise_creation` adds the command that creates the topic.
     """
-    from strandline_cluster.validation.schema import did_you_mean
-
     # The topic may have been created since the failed request, and must not be suggested in place of itself.
     known = client.list_topics(timeout=TIMEOUT_S).topics.keys() - {name}
     creation = f", or create it: strandline topics create {name}" if advise_creation else ""
-    return UnknownTopicError(
-        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}",
-        name,
-    )
+    return UnknownTopicError(name, known, creation)

@@ -9,7 +9,7 @@ and adds advice.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,6 +18,7 @@ import click
 
 from strandline_cli.client import denials
 from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
@@ -45,10 +46,11 @@ class NoResponseError(click.ClickException):
 
 
 class UnknownTopicError(click.ClickException):
-    """The broker that responded has no topic of this name."""
+    """The broker that responded has no topic of this name. The message suggests a similar name from `known`."""
 
-    def __init__(self, message: str, topic: str) -> None:
-        super().__init__(message)
+    def __init__(self, topic: str, known: Iterable[str], advice: str = "") -> None:
+        suggestion = did_you_mean(topic, known)
+        super().__init__(f"there is no topic {topic}{suggestion}; list them with: strandline topics{advice}")
         self.topic = topic
 
 

@@ -47,6 +47,7 @@ from strandline_cli.output import warn
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.options import key_type_option, registry_options
 from strandline_cli.schemas.records import Decoder
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -84,8 +85,6 @@ class _Columns(click.ParamType[tuple[str, ...]]):
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
         """Parse a list such as `key,offset`."""
-        from strandline_cluster.validation.schema import did_you_mean
-
         if isinstance(value, tuple):
             return value
         words = [part.strip().lower() for part in value.split(",")]

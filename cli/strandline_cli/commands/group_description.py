@@ -188,14 +188,7 @@ def description_json(description: GroupDescription) -> dict[str, Any]:
 def _partition_json(description: GroupDescription, progress: PartitionLag) -> dict[str, Any]:
     """Return a partition's JSON. `client` and `host` describe its owner, so they are always null for a share group."""
     document: dict[str, Any] = {
-        "topic": progress.topic,
-        "partition": progress.partition,
-        "committed": progress.committed,
-        "end": progress.end,
-        "lag": progress.lag,
-        "lost": progress.lost,
-        "skipped": progress.skipped,
-        "recoverFrom": progress.recover_from,
+        **progress.to_json(),
         "client": None,
         "host": None,
     }

@@ -44,6 +44,7 @@ from strandline_cli.client.positions import (
 )
 from strandline_cli.commands.words import is_spelled
 from strandline_cli.output import plural, print_table, printable, warn
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -279,8 +280,6 @@ def _find_group_to_reset(
 
 def _warn_about_reset(cluster: AllGroups, group: Group) -> None:
     """Warn if the reset does more than move offsets: if it creates a group, or discards a share group's delivery state."""
-    from strandline_cluster.validation.schema import did_you_mean
-
     if group.state == DEAD:
         suggestion = did_you_mean(group.name, cluster.listings())
         warn(f"there is no group {group.name}{suggestion}, so the reset creates it as a {group.type} group")

@@ -43,6 +43,7 @@ from strandline_cli.kafka.settings import user_of
 from strandline_cli.output import NAME, WIDE, output_option, plural, print_object, printable, warn
 from strandline_cli.text import format_table
 from strandline_cluster.group_config import DEAD_LETTER_TOPIC
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -195,8 +196,6 @@ def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed
 
     Brokers accept the removal of any key, so a misspelled key would go unnoticed and the intended config would stay.
     """
-    from strandline_cluster.validation.schema import did_you_mean
-
     # The caller has just validated the change, which needs the permission AlterConfigs. That permission implies
     # DescribeConfigs, so no separate check is needed.
     configs, _ = describe_configs(admin, names if removed_keys else (), check_permission=False)

@@ -58,6 +58,7 @@ from strandline_cluster.model import (
 from strandline_cluster.store import Conflict, NotFound
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.user_credentials import entries_of, read_credentials
+from strandline_cluster.wording import did_you_mean
 
 # The kinds that have dedicated commands, each with its line in --help. `describe` does not support the access kinds.
 _DEDICATED_KINDS = {
@@ -365,8 +366,6 @@ async def _read_objects(scope: _Scope, names: Sequence[str]) -> list[Object]:
 
 
 def _select_by_name(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> list[Object]:
-    from strandline_cluster.validation.schema import did_you_mean
-
     by_name = {obj["metadata"]["name"]: obj for obj in objects}
     unique_names = dict.fromkeys(name.removeprefix(f"{scope.kind.lower()}/") for name in names)
     for name in unique_names:

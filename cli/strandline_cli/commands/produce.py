@@ -59,6 +59,7 @@ from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.encoding import Encoder, encoder_options
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.text import duration
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
@@ -315,8 +316,6 @@ def _explain_extra_argument(topic: str, word: str) -> str:
 
 def _print_creation_notice(admin: AdminClient, topic: str) -> None:
     """Tell the user that the topic was created, and name a similar topic in case the name was a typing error."""
-    from strandline_cluster.validation.schema import did_you_mean
-
     others = all_topics(admin).keys() - {topic}
     click.echo(printable(f"created topic {topic}{did_you_mean(topic, others)}"), err=True)
 
@@ -449,7 +448,7 @@ class _Writer:
         """
         outcomes = self._outcomes
         written = outcomes.written_count
-        count = f"{written} record{'' if written == 1 else 's'} written to {self._topic}"
+        count = f"{plural(written, 'record')} written to {self._topic}"
         if outcomes.failures:
             lines = [f"{outcomes.headline()} ({count})"]
             if input_problem:

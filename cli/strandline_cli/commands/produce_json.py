@@ -28,6 +28,7 @@ from typing import Any
 from strandline_cli.client import exact_json
 from strandline_cli.commands.produce_input import Headers, InputError, Record
 from strandline_cli.schemas.encoding import Encoder
+from strandline_cluster.wording import did_you_mean
 
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
 # Fields that `consume --json` prints and `produce` ignores.
@@ -74,8 +75,6 @@ def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> 
 
 def _check_field_names(fields: Mapping[str, object], *, has_encoder: bool) -> None:
     """Raise InputError if a line has an unknown field, or has no value."""
-    from strandline_cluster.validation.schema import did_you_mean
-
     for name in fields:
         # The line holds decoded data. Without an encoder it would be sent as JSON, and not in its original format.
         if name in _DECODING_FIELDS and not has_encoder:

@@ -292,20 +292,12 @@ def _select_stored(stored: _StoredTopics, names: Sequence[str]) -> _StoredTopics
             obj = by_either_name[name]
             selected_objects[obj["metadata"]["name"]] = obj
         elif name not in stored.retained_names:
-            raise _unknown_topic(name, {*by_either_name, *stored.retained_names})
+            raise UnknownTopicError(name, {*by_either_name, *stored.retained_names})
     retained_names = [name for name in names if name in stored.retained_names]
     # The table has a row for each topic that has slices but no object. Drop the slices of the other topics, because
     # an unselected topic would otherwise appear as retained.
     slices = [slice_ for slice_ in stored.slices if slice_.topic_name in retained_names]
     return _StoredTopics(list(selected_objects.values()), slices, retained_names, deleted_names=[])
-
-
-def _unknown_topic(name: str, known: set[str]) -> click.ClickException:
-    from strandline_cluster.validation.schema import did_you_mean
-
-    return UnknownTopicError(
-        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics", name
-    )
 
 
 def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[str, int]:
@@ -371,7 +363,7 @@ def _read_remote(target: Target, names: Sequence[str]) -> list[_RemoteTopic]:
     metadata = target.metadata().topics
     for name in names:
         if name not in metadata:
-            raise _unknown_topic(name, set(metadata))
+            raise UnknownTopicError(name, set(metadata))
     selected_names = sorted(names or metadata.keys() - INTERNAL_TOPICS)
     return [_RemoteTopic.from_metadata(name, metadata[name]) for name in selected_names]
 
@@ -445,7 +437,7 @@ def _find_stored(
     kafka_name = topic_name(obj) if obj is not None else name
     own_slices = [slice_ for slice_ in slices if slice_.topic_name == kafka_name]
     if obj is None and not own_slices:
-        raise _unknown_topic(name, known_names)
+        raise UnknownTopicError(name, known_names)
     if obj is None:
         obj = {"kind": "Topic", "metadata": {"name": name}, "spec": {}, "status": {}}
         reason = "it was deleted with policy Retain; re-apply it to manage it"
@@ -651,7 +643,7 @@ def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> No
 
     objects_only = _objects_to_delete_alone(target.existing_data_dir, names)
     if with_records := [name for name in names if name not in objects_only]:
-        warnings = asyncio.run(deletion_warnings(target.existing_data_dir, with_records))
+        warnings = deletion_warnings(target.existing_data_dir, with_records)
         _delete_topics(target, with_records, warnings, dry_run=dry_run, yes=yes)
     for name, obj in objects_only.items():
         stalled_topics.warn_about_records(obj)

@@ -31,7 +31,7 @@ from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.deleted_topics import undelete_command
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
 from strandline_cli.store.opening import open_kubernetes
-from strandline_cli.store.stored_cluster import read_world
+from strandline_cli.store.stored_cluster import read_local_world, read_world
 from strandline_cli.text import warn
 from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.json_patch import apply as apply_patch
@@ -53,10 +53,9 @@ POLL_INTERVAL_S = 0.2
 _MAX_LISTED_TOPICS = 10
 
 
-async def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
+def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
     """Return when the records of these topics of `strandline dev` will be purged, and how to get them back."""
-    async with open_store(data_dir) as store:
-        world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
+    world = read_local_world(data_dir)
     warnings: list[str] = []
     for name in names:
         warnings.extend(_warnings_for_topic(name, world.owner(name), data_dir))

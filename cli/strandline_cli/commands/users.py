@@ -63,6 +63,7 @@ from strandline_cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
+from strandline_cluster.wording import did_you_mean
 from strandline_cluster.yaml_text import TextError, decode
 from strandline_tiered.stores.file_sync import sync_file
 
@@ -250,8 +251,6 @@ def _read_password(password_stdin: bool) -> str:
 
 
 def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
-    from strandline_cluster.validation.schema import did_you_mean
-
     location = f" in {file}" if file else ""
     option = f" --file {shlex.quote(str(file))}" if file else ""
     return click.ClickException(

@@ -24,6 +24,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from strandline_cli.commands.suggestions import safe_suggestions
+from strandline_cluster.wording import did_you_mean
 
 # Each row lists words with the same meaning. A word resolves to the first entry of its row that is a command of the
 # group. For example, `rm` means `delete` under `topics`, but `remove` under `users`.
@@ -212,8 +213,6 @@ class Commands(click.Group):
 
     def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown command."""
-        from strandline_cluster.validation.schema import did_you_mean
-
         return f"there is no command {word!r}{did_you_mean(word, safe_suggestions(word, self.names()))}"
 
     def invoke(self, ctx: click.Context) -> Any:
@@ -339,8 +338,6 @@ class Kinds(LazyCommands):
 
     def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown kind."""
-        from strandline_cluster.validation.schema import did_you_mean
-
         return f"there is no kind {word!r}{did_you_mean(word, self.names())}; kinds are {', '.join(self.names())}"
 
 

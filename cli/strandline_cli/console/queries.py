@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -200,10 +200,7 @@ class Queries:
         topic_metadata = self._latest_topics or self._metadata().topics
         _, admin = self.connect()
         ranges = topics.topic_ranges(admin, topic_metadata, names[:MAX_COUNTED_TOPICS], _METADATA_TIMEOUT_S)
-        totals: Counter[str] = Counter()
-        for (name, _number), count in self._count_records(ranges).items():
-            totals[name] += count
-        return dict(totals)
+        return topics.sum_by_topic(self._count_records(ranges))
 
     def topic_policies(self, names: Sequence[str]) -> dict[str, TopicPolicy]:
         """Return the replicas, the cleanup policy and the retention of each of these topics that exists."""

@@ -175,14 +175,7 @@ def _progress_json(progress: PartitionLag, *, is_share_group: bool) -> Json:
     """
     member_ids = [member.member_id for member in progress.members]
     return {
-        "topic": progress.topic,
-        "partition": progress.partition,
-        "committed": progress.committed,
-        "end": progress.end,
-        "lag": progress.lag,
-        "lost": progress.lost,
-        "skipped": progress.skipped,
-        "recoverFrom": progress.recover_from,
+        **progress.to_json(),
         "member": member_ids[0] if member_ids and not is_share_group else None,
         "members": member_ids,
     }

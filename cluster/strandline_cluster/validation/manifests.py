@@ -32,13 +32,13 @@ from strandline_cluster.validation.schema import (
     Problem,
     apply_defaults,
     definitions,
-    did_you_mean,
     duplicate_items,
     rule_problems,
     schema_problems,
     unknown_fields,
     visible,
 )
+from strandline_cluster.wording import did_you_mean
 from strandline_cluster.yaml_text import TextError, decode, load_documents
 
 MANIFEST_SUFFIXES: Final = (".yaml", ".yml", ".json")

@@ -21,10 +21,8 @@ Source: k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel.
 
 from __future__ import annotations
 
-import difflib
 import re
-import unicodedata
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -32,6 +30,7 @@ from typing import Any
 
 from strandline_cluster.model import API_VERSION, GROUP, KINDS
 from strandline_cluster.validation.quantity import parse_quantity
+from strandline_cluster.wording import did_you_mean
 
 Schema = Mapping[str, Any]
 _TYPE_NAMES = {
@@ -113,14 +112,6 @@ class ManifestError(ValueError):
         assert problems, "an error without a problem explains nothing"
         self.problems = tuple(problems)
         super().__init__("\n".join(str(problem) for problem in self.problems))
-
-
-def did_you_mean(word: str, known: Iterable[str]) -> str:
-    """Return ` (did you mean "x"?)` for the known word nearest to `word`, else an empty string."""
-    by_lower = {candidate.lower(): candidate for candidate in known}
-    # NFKC maps full-width letters to ASCII.
-    near = difflib.get_close_matches(unicodedata.normalize("NFKC", word).lower(), by_lower, n=1, cutoff=0.6)
-    return f' (did you mean "{by_lower[near[0]]}"?)' if near else ""
 
 
 def child_path(parent: str, key: str | int) -> str:

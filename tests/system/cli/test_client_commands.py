@@ -454,7 +454,7 @@ def test_describe_waits_for_a_broker_that_lags_the_store(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shell.out("topics", "create", "fresh", "--partitions", "1")
-    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("there is no topic fresh", "fresh")] * 2
+    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("fresh", known=())] * 2
 
     def find_topic_late(admin, name):
         if errors:

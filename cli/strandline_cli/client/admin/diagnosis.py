@@ -28,7 +28,7 @@ from strandline_broker.group.rebalances import Cause, Trigger
 from strandline_broker.share.failures import ExpiredLocks
 from strandline_cli.client.admin.groups import SHARE, Group, Member, PartitionLag
 from strandline_cli.client.positions import Partition
-from strandline_cluster.wording import plural
+from strandline_cluster.wording import first_names, plural
 
 OBSERVATION_MS: Final = 30_000
 """How long a member is observed before it is called stuck or slow. Clients commit every five seconds by default."""
@@ -44,7 +44,6 @@ _MIN_RECENT_MS: Final = 120_000
 """A loop is reported for at least this long after its last rebalance."""
 _RECENT_LOCKS_MS: Final = 600_000
 """How long expired locks are reported. A worker with a large batch fetches, and loses locks, only every few minutes."""
-_MAX_NAMED_PARTITIONS: Final = 5
 _POLL_ADVICE: Final = "lower max.poll.records or raise max.poll.interval.ms"
 _LOOP_TEXTS: Final[Mapping[str, tuple[str, str]]] = {
     Cause.LEFT: (
@@ -448,9 +447,7 @@ def _expired_locks(locks: Sequence[tuple[Partition, ExpiredLocks]]) -> Finding |
 
 def name_partitions(partitions: Sequence[Partition]) -> str:
     """Return the first few partitions and the number of the others, as in `orders-0, orders-1 and 7 more`."""
-    names = ", ".join(f"{topic}-{index}" for topic, index in partitions[:_MAX_NAMED_PARTITIONS])
-    others = len(partitions) - _MAX_NAMED_PARTITIONS
-    return f"{names} and {others} more" if others > 0 else names
+    return first_names([f"{topic}-{index}" for topic, index in partitions])
 
 
 def _name_client(client_id: str, host: str) -> str:

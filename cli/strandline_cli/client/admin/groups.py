@@ -40,6 +40,7 @@ from strandline_cli.client.results import explain, is_error, result_of, results_
 from strandline_cli.kafka.requests.groups import delete_committed, list_groups_at
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.mirroring import is_copier_group_of
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -143,6 +144,19 @@ class PartitionLag:
         """Whether the partition has lag and a member, but no commit yet."""
         return bool(self.committed is None and self.members and self.lag)
 
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields that both `groups describe` and the console report."""
+        return {
+            "topic": self.topic,
+            "partition": self.partition,
+            "committed": self.committed,
+            "end": self.end,
+            "lag": self.lag,
+            "lost": self.lost,
+            "skipped": self.skipped,
+            "recoverFrom": self.recover_from,
+        }
+
 
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
     """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
@@ -231,8 +245,6 @@ def _describe_when_loaded(admin: AdminClient, names: Collection[str]) -> dict[st
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
     """Return the error for a group that does not exist. The message suggests a similar name from `known`."""
-    from strandline_cluster.validation.schema import did_you_mean
-
     return click.ClickException(
         f"there is no group {name}{did_you_mean(name, known)}; list them with: strandline groups"
     )

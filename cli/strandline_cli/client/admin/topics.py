@@ -155,7 +155,7 @@ def count_topics(
         partition: offsets for partition, offsets in ranges.items() if 0 < len(offsets) <= MAX_COUNTED_OFFSETS
     }
     compacted = _possibly_compacted(admin, {topic for topic, _ in short_ranges})
-    return _sum_by_topic(counts | sample_counts(target, admin, short_ranges, compacted))
+    return sum_by_topic(counts | sample_counts(target, admin, short_ranges, compacted))
 
 
 def _possibly_compacted(admin: AdminClient, names: set[str]) -> set[str]:
@@ -167,7 +167,8 @@ def _possibly_compacted(admin: AdminClient, names: set[str]) -> set[str]:
     return {name for name in names if settings.get(name, {}).get("cleanup.policy") != "delete"}
 
 
-def _sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
+def sum_by_topic(counts: Mapping[Partition, int]) -> dict[str, int]:
+    """Add up the counts of each topic's partitions."""
     totals: Counter[str] = Counter()
     for (topic, _), count in counts.items():
         totals[topic] += count

@@ -30,6 +30,7 @@ from strandline_cli.client.results import explain, failed
 from strandline_cli.kafka.model import KeyType
 from strandline_cli.kafka.requests.partition_rows import indexes_by_topic, rows_of
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -97,8 +98,6 @@ def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Tr
     except BrokerError as error:
         if error.code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
             raise
-        from strandline_cluster.validation.schema import did_you_mean
-
         # Find out which id is missing, so that the message can name it and suggest a similar one.
         known = list_ids(admin)
         missing = set(ids).difference(known)

@@ -98,7 +98,7 @@ def test_a_rejected_command_changes_nothing(cluster, words, code, message):
 def test_the_warning_names_the_grace_period_and_the_way_back(cluster):
     cluster.add_topic("orders", deletionGracePeriod="7d")
     cluster.add_topic("scratch", deletionPolicy="Delete", deletionGracePeriod="0s")
-    orders, scratch = asyncio.run(deletion_warnings(cluster.path, ["orders", "scratch"]))
+    orders, scratch = deletion_warnings(cluster.path, ["orders", "scratch"])
     assert "will be purged in 7d" in orders
     assert "regardless of deletionPolicy Retain" in orders
     assert orders.endswith(f"strandline topics undelete orders --data-dir {cluster.path}")
