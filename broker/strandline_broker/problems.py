@@ -187,10 +187,6 @@ class Problems:
         """Record that a scrub has just checked all of a partition in `tier`."""
         self._verified_ms.setdefault(partition, {})[tier] = self._now_ms()
 
-    def verified_ms(self, partition: PartitionId, tier: Tier) -> int | None:
-        """Return when a scrub last finished, or None if none has since the broker started."""
-        return self._verified_ms.get(partition, {}).get(tier)
-
     def verifications(self) -> Iterator[tuple[PartitionId, Tier, int]]:
         """Yield each partition and tier that a scrub has finished, with the time."""
         for partition, times in self._verified_ms.items():

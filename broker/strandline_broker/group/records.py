@@ -26,7 +26,7 @@ import struct
 from typing import NamedTuple
 from uuid import UUID
 
-from strandline_broker.errors import DecodeError, EncodeError
+from strandline_broker.errors import DecodeError
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.wire import primitives as p
 
@@ -162,7 +162,10 @@ class GroupValue(NamedTuple):
 def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
     """Encode an OffsetCommitKey."""
     return (
-        p.INT16.pack(_OFFSET_KEY) + encode_string(group_id) + encode_string(topic) + p.INT32.pack(partition)
+        p.INT16.pack(_OFFSET_KEY)
+        + p.encode_uncached_string(group_id)
+        + p.encode_uncached_string(topic)
+        + p.INT32.pack(partition)
     )
 
 
@@ -176,7 +179,7 @@ def encode_offset_value(value: OffsetValue) -> bytes:
         head = _OFFSET_V1_HEAD.pack(1, value.offset)
         return (
             head
-            + encode_string(value.metadata)
+            + p.encode_uncached_string(value.metadata)
             + _TWO_INT64.pack(value.commit_timestamp_ms, value.expire_timestamp_ms)
         )
     head = _OFFSET_V3_HEAD.pack(_FIRST_FLEXIBLE_VERSION, value.offset, value.leader_epoch)
@@ -221,14 +224,14 @@ def decode_loss_value(data: bytes) -> LossValue:
 
 def encode_group_key(group_id: str) -> bytes:
     """Encode a GroupMetadataKey."""
-    return p.INT16.pack(_GROUP_KEY) + encode_string(group_id)
+    return p.INT16.pack(_GROUP_KEY) + p.encode_uncached_string(group_id)
 
 
 def encode_group_value(value: GroupValue) -> bytes:
     """Encode a GroupMetadataValue, version 3."""
     parts = [
         p.INT16.pack(_GROUP_VALUE_VERSION),
-        encode_string(value.protocol_type),
+        p.encode_uncached_string(value.protocol_type),
         p.INT32.pack(value.generation),
         _encode_nullable_string(value.protocol),
         _encode_nullable_string(value.leader),
@@ -237,10 +240,10 @@ def encode_group_value(value: GroupValue) -> bytes:
     ]
     for member in value.members:
         parts += (
-            encode_string(member.member_id),
+            p.encode_uncached_string(member.member_id),
             _encode_nullable_string(member.group_instance_id),
-            encode_string(member.client_id),
-            encode_string(member.client_host),
+            p.encode_uncached_string(member.client_id),
+            p.encode_uncached_string(member.client_host),
             _TWO_INT32.pack(member.rebalance_timeout_ms, member.session_timeout_ms),
             p.INT32.pack(len(member.subscription)),
             member.subscription,
@@ -373,14 +376,5 @@ def _read_version(data: bytes) -> int:
     return int(version)
 
 
-def encode_string(value: str) -> bytes:
-    """Encode a string with an int16 length. Raises EncodeError."""
-    # `primitives.encode_string` is avoided, because member ids and metadata would displace the names in its cache.
-    data = value.encode()
-    if len(data) > MAX_STRING_BYTES:
-        raise EncodeError(f"string of {len(data)} bytes exceeds {MAX_STRING_BYTES}")
-    return p.INT16.pack(len(data)) + data
-
-
 def _encode_nullable_string(value: str | None) -> bytes:
-    return b"\xff\xff" if value is None else encode_string(value)
+    return b"\xff\xff" if value is None else p.encode_uncached_string(value)

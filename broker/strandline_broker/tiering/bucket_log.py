@@ -67,8 +67,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MIN_MEMORY_BYTES = 24 << 20
-"""The minimum memory that a reader needs."""
 _PAGE_MEMORY_DIVISOR = 16
 """The cache of manifest pages gets the reader's memory divided by this number."""
 _DECODED_PAGE_FACTOR = 8

@@ -31,7 +31,7 @@ import struct
 from collections.abc import Iterable
 from uuid import UUID
 
-from strandline_broker.errors import DecodeError, EncodeError
+from strandline_broker.errors import DecodeError
 from strandline_broker.machine import NO_TOPIC_ID, TxnPartition
 from strandline_broker.txn.transaction import NO_EPOCH, NO_ID, Transaction, TransactionState
 from strandline_broker.wire import primitives as p
@@ -52,10 +52,7 @@ _TOPIC_ID_PREFIX = p.encode_uvarint(1) + p.encode_uvarint(_TOPIC_ID_TAG) + p.enc
 
 def encode_key(transactional_id: str) -> bytes:
     """Encode a TransactionLogKey. Raises EncodeError for a name that is too long."""
-    name = transactional_id.encode()
-    if len(name) > MAX_STRING_BYTES:
-        raise EncodeError(f"transactional id of {len(name)} bytes exceeds {MAX_STRING_BYTES}")
-    return p.INT16.pack(_TRANSACTION_KEY) + p.INT16.pack(len(name)) + name
+    return p.INT16.pack(_TRANSACTION_KEY) + p.encode_uncached_string(transactional_id)
 
 
 def decode_key(key: bytes) -> str | None:

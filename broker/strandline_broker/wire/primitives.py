@@ -242,7 +242,8 @@ class _EncodedStrings(dict[str, bytes]):
         return encoded
 
 
-def _encode_string(value: str) -> bytes:
+def encode_uncached_string(value: str) -> bytes:
+    """Like `encode_string`, for values such as member ids, which would displace the names in its cache."""
     data = value.encode()
     if len(data) > _MAX_STRING_BYTES:
         raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING_BYTES}")
@@ -256,7 +257,7 @@ def _encode_compact_string(value: str) -> bytes:
     return encode_uvarint(len(data) + 1) + data
 
 
-_strings: Final = _EncodedStrings(_encode_string)
+_strings: Final = _EncodedStrings(encode_uncached_string)
 _compact_strings: Final = _EncodedStrings(_encode_compact_string)
 
 # With `__getitem__` as the function, a cache hit runs no Python code.

@@ -196,9 +196,13 @@ def test_every_field_of_a_batch_is_repaired_without_an_election(tmp_path):
             assert repairs(leader)[-1].startswith("records 14 to 14 from broker")
             assert states(three) == before
             partition_id = (UUID(bytes=three.partition(0).topic_id), 0)
-            assert leader.problems.verified_ms(partition_id, Tier.VOLUME) is None
+
+            def verified_copies():
+                return {(partition, tier) for partition, tier, _ in leader.problems.verifications()}
+
+            assert (partition_id, Tier.VOLUME) not in verified_copies()
             await scrub(three)
-            assert leader.problems.verified_ms(partition_id, Tier.VOLUME)
+            assert (partition_id, Tier.VOLUME) in verified_copies()
 
     run(scenario())
 

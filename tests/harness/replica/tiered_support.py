@@ -14,6 +14,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import lead_alone
 
+from strandline_broker.config.broker import BrokerConfig, spec_of
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Partition
@@ -31,6 +32,7 @@ from strandline_tiered.stores.object_store import ObjectStore
 T = TypeVar("T")
 
 NOW_MS = 1_700_000_000_000
+MIN_MEMORY_BYTES = spec_of(BrokerConfig.__dataclass_fields__["tiering_cache_memory_bytes"].metadata).minimum
 KEYS = PartitionKeys(UUID(int=1), "t", UUID(int=2), 0)
 PER_BATCH = 3
 MEMORY_BYTES = 32 << 20

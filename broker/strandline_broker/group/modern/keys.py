@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.group.modern.group import Part
-from strandline_broker.group.records import encode_string
 from strandline_broker.wire import primitives as p
+from strandline_broker.wire.primitives import encode_uncached_string
 
 #: A group has only one record for each of these parts, so their keys end after the group id.
 _PARTS_WITHOUT_NAME = (Part.EPOCH, Part.TARGET_EPOCH, Part.STATE_TOPICS)
@@ -43,16 +43,18 @@ class KeyFormat:
 
     def encode(self, group_id: str, part: Part, name: str) -> bytes:
         """Return the key of one record. `name` is ignored if the part has no name."""
-        key = p.INT16.pack(self._key_types[part]) + encode_string(group_id)
-        return key if part in _PARTS_WITHOUT_NAME else key + encode_string(name)
+        key = p.INT16.pack(self._key_types[part]) + encode_uncached_string(group_id)
+        return key if part in _PARTS_WITHOUT_NAME else key + encode_uncached_string(name)
 
     def encode_all(self, group_id: str, part: Part, names: Iterable[str]) -> list[bytes]:
         """Return the key for each of `names`, or the single key of a part that has no name.
 
         This is faster than calling `encode` for each member of a large group, because the group id is encoded once.
         """
-        prefix = p.INT16.pack(self._key_types[part]) + encode_string(group_id)
-        return [prefix] if part in _PARTS_WITHOUT_NAME else [prefix + encode_string(name) for name in names]
+        prefix = p.INT16.pack(self._key_types[part]) + encode_uncached_string(group_id)
+        if part in _PARTS_WITHOUT_NAME:
+            return [prefix]
+        return [prefix + encode_uncached_string(name) for name in names]
 
     def decode(self, key: bytes) -> Key | None:
         """Decode a key. Raises DecodeError if it is malformed.

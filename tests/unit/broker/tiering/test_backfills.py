@@ -6,11 +6,19 @@ from dataclasses import replace
 
 import pytest
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.replica.tiered_support import KEYS, NOW_MS, PER_BATCH, append, archived, led
+from tests.harness.replica.tiered_support import (
+    KEYS,
+    MIN_MEMORY_BYTES,
+    NOW_MS,
+    PER_BATCH,
+    append,
+    archived,
+    led,
+)
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH
-from strandline_broker.tiering.bucket_log import MIN_MEMORY_BYTES, BucketReader
+from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.wire.batch import iter_batches
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.segment_object import build, parse_tail

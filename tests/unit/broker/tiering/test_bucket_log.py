@@ -15,6 +15,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import (
     KEYS,
     MEMORY_BYTES,
+    MIN_MEMORY_BYTES,
     NOW_MS,
     PER_BATCH,
     append,
@@ -26,7 +27,7 @@ from tests.harness.replica.tiered_support import (
 
 from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteGone, RemoteUnavailable
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_broker.tiering.bucket_log import MIN_MEMORY_BYTES, BucketLog, BucketReader
+from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
 from strandline_broker.wire.batch import iter_batches, iter_records
 from strandline_tiered.formats.manifest import Entry, Spilled, apply
 from strandline_tiered.formats.manifest_format import make_page
