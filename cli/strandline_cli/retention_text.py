@@ -12,6 +12,7 @@ from typing import Final
 
 from strandline_cli.topic_losses import Cause, Loss
 from strandline_cluster.validation.quantity import duration_in_words, size
+from strandline_cluster.wording import plural
 
 _LIMITS: Final = ("retention.ms", "retention.bytes", "local.retention.ms", "local.retention.bytes")
 # A local limit with this value follows the limit of the whole topic.
@@ -72,7 +73,7 @@ def _affected(loss: Loss) -> str:
         return "an unknown number of records"
     if loss.is_harmless:
         return "no existing record"
-    records = f"{loss.total:,} record{'' if loss.total == 1 else 's'}"
+    records = plural(loss.total, "record", ",")
     if not loss.affected:
         return f"an unknown part of its {records}"
     if loss.affected >= loss.total:

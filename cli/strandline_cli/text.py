@@ -10,19 +10,10 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 
-from strandline_cluster.wording import plural
-
 # Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 # The same without the newline, for text of several lines.
 UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-_TIME_UNITS = (
-    ("day", 86_400_000),
-    ("hour", 3_600_000),
-    ("minute", 60_000),
-    ("second", 1_000),
-    ("millisecond", 1),
-)
 _NAMED_ESCAPES = {"\n": r"\n", "\r": r"\r"}
 
 
@@ -34,12 +25,6 @@ def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
         "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
         for line in lines
     )
-
-
-def duration(time_ms: int) -> str:
-    """Return a time in the largest unit that divides it, such as `7 days` or `90 minutes`."""
-    unit, unit_ms = next((name, length_ms) for name, length_ms in _TIME_UNITS if time_ms % length_ms == 0)
-    return plural(time_ms // unit_ms, unit)
 
 
 def warn(text: str) -> None:

@@ -25,6 +25,7 @@ from strandline_cluster.model import Cluster, ClusterState, PartitionSet
 from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, suggest
 from strandline_cluster.topic_config import TopicConfig as ConfigKey
 from strandline_cluster.transitions import target_of
+from strandline_cluster.wording import plural
 
 OFFSETS_PARTITIONS = "offsets.topic.num.partitions"
 OFFSETS_REPLICATION_FACTOR = "offsets.topic.replication.factor"
@@ -315,7 +316,7 @@ def has_tiering(objects: ClusterObjects) -> bool:
 
 
 def count_replicas(part: PartitionSet) -> int:
-    """Return the number of replicas that a slice (one PartitionSet) counts toward `broker.max.partitions`.
+    """Return the number of replicas that a slice counts toward `broker.max.partitions`.
 
     A partition that is being reassigned counts with the replicas that it will have afterwards. If the topic follows the
     cluster's default replication factor, that default decides how many replicas each partition counts as.
@@ -326,10 +327,6 @@ def count_replicas(part: PartitionSet) -> int:
         return 0
     # Assumes that all partitions of the slice have the same replication factor as the first.
     return len(part.partitions) * len(target_of(part.partitions[0]))
-
-
-def _with_noun(number: int, noun: str) -> str:
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def _leaves_headroom(used: int, requested: int, limit: int) -> bool:
@@ -394,11 +391,11 @@ class PartitionCapacity:
         limit = setting_or_default(self._config, MAX_PARTITIONS)
         if self._partitions + partitions > limit:
             return (
-                f"adding {_with_noun(partitions, 'partition')} would exceed the cluster's limit of {limit}; request fewer, "
+                f"adding {plural(partitions, 'partition')} would exceed the cluster's limit of {limit}; request fewer, "
                 f"delete topics, or raise {MAX_PARTITIONS} in spec.config of the Cluster"
             )
         rejection = self._replica_limit_error(
-            partitions * factor, f"{_with_noun(partitions, 'partition')} with {_with_noun(factor, 'replica')}"
+            partitions * factor, f"{plural(partitions, 'partition')} with {plural(factor, 'replica')}"
         )
         if rejection:
             return rejection
@@ -407,7 +404,7 @@ class PartitionCapacity:
 
     def reserve_replicas(self, replicas: int) -> str:
         """Reserve more replicas for existing partitions. Return "" on success, or an error message for the user."""
-        rejection = self._replica_limit_error(replicas, _with_noun(replicas, "replica"))
+        rejection = self._replica_limit_error(replicas, plural(replicas, "replica"))
         if not rejection:
             self._replicas += replicas
         return rejection
@@ -417,7 +414,7 @@ class PartitionCapacity:
         if self._replicas + replicas <= broker_limit * self._broker_count:
             return ""
         return (
-            f"adding {what} would exceed the limit of {_with_noun(broker_limit, 'replica')} per broker on "
-            f"{_with_noun(self._broker_count, 'broker')}; request fewer, delete topics, add brokers, or raise "
+            f"adding {what} would exceed the limit of {plural(broker_limit, 'replica')} per broker on "
+            f"{plural(self._broker_count, 'broker')}; request fewer, delete topics, add brokers, or raise "
             f"{MAX_BROKER_PARTITIONS} in spec.config of the Cluster"
         )

@@ -7,14 +7,14 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 
 
-def plural(count: int, noun: str) -> str:
-    """Return `1 broker` or `2 brokers`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+def plural(count: int, noun: str, count_format: str = "") -> str:
+    """Return `1 broker` or `2 brokers`. The format `,` gives `1,000 rows`."""
+    return f"{count:{count_format}} {noun}{'' if count == 1 else 's'}"
 
 
-def first_names(names: Sequence[str], limit: int = 5) -> str:
+def first_names(names: Sequence[str], limit: int = 5, *, separator: str = ", ") -> str:
     """Return `a, b`, or `a, b, c, d, e and 7 more`."""
-    text = ", ".join(names[:limit])
+    text = separator.join(names[:limit])
     if len(names) > limit:
         text += f" and {len(names) - limit} more"
     return text
@@ -22,7 +22,7 @@ def first_names(names: Sequence[str], limit: int = 5) -> str:
 
 def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     """Return `broker 1`, `brokers 0 and 2`, or `brokers 0, 1, 2, 3, 4 and 7 more`."""
-    names = list(map(str, ids))
+    names = list(map(str, sorted(ids)))
     if not names:
         return "no broker"
     if len(names) > limit:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_cli.client.connection import TIMEOUT_S
-from strandline_cli.client.results import UnknownTopicError, explain, failed, is_error, result_of
+from strandline_cli.client.results import UnknownTopicError, is_error, result_of
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -67,12 +67,12 @@ def all_topics(admin: AdminClient) -> Mapping[str, TopicMetadata]:
     return admin.list_topics(timeout=TIMEOUT_S).topics
 
 
-def describe_with_permissions(admin: AdminClient, topic: str) -> Any:
-    """Return the TopicDescription with the user's permissions, or None for an unknown topic. Raises ClickException."""
+def lookup_topic(admin: AdminClient, topic: str, *, with_permissions: bool = False) -> Any:
+    """Return the TopicDescription, or None for an unknown topic. Raises ClickException."""
     from confluent_kafka import KafkaError, TopicCollection
 
     future = admin.describe_topics(
-        TopicCollection([topic]), include_authorized_operations=True, request_timeout=TIMEOUT_S
+        TopicCollection([topic]), include_authorized_operations=with_permissions, request_timeout=TIMEOUT_S
     )[topic]
     if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
         return None
@@ -84,14 +84,10 @@ def describe_with_permissions(admin: AdminClient, topic: str) -> Any:
 
 def find_topic(admin: AdminClient, name: str) -> Any:
     """Return the TopicDescription of a topic, without auto-creating the topic. Raises ClickException."""
-    from confluent_kafka import KafkaError, KafkaException, TopicCollection
-
-    try:
-        return admin.describe_topics(TopicCollection([name]), request_timeout=TIMEOUT_S)[name].result()
-    except KafkaException as error:
-        if error.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
-            raise failed(f"topic {name}: {explain(error.args[0])}", error.args[0]) from None
-    raise no_topic(admin, name)
+    description = lookup_topic(admin, name)
+    if description is None:
+        raise no_topic(admin, name)
+    return description
 
 
 def no_topic(

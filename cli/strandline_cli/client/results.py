@@ -66,6 +66,17 @@ def result_of(future: Future[T]) -> T:
         raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s") from None
 
 
+def rejection_of(future: Future[Any]) -> str | None:
+    """Return why a broker has rejected an admin request, or None if it has succeeded. Raises NoResponseError."""
+    try:
+        result_of(future)
+    except NoResponseError:
+        raise
+    except click.ClickException as error:
+        return error.message
+    return None
+
+
 def results_of(futures: Mapping[str, Future[T]], *, skip_failed: bool) -> dict[str, T]:
     """Return the results of admin requests by name. A failure raises ClickException, or with `skip_failed` is omitted."""
     results = {}

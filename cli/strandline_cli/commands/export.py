@@ -35,6 +35,7 @@ from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.options import open_registry, registry_properties_option
 from strandline_cli.store.bucket import BucketChoice
 from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.wording import plural
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -229,7 +230,7 @@ def export(
         parquet.write_file(path, reader.schema, batches)
     click.echo(
         printable(
-            f"wrote {_count_with_noun(totals.rows, 'row')} to {path}, with {_count_with_noun(totals.errors.total, 'error')}"
+            f"wrote {plural(totals.rows, 'row', ',')} to {path}, with {plural(totals.errors.total, 'error', ',')}"
         )
     )
     warn_each(totals.warnings())
@@ -344,10 +345,6 @@ def _read_with_progress(reader: TopicReader, totals: _Totals) -> Generator[pa.Re
     finally:
         progress.clear()
     warn_each(warnings)
-
-
-def _count_with_noun(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 @contextlib.contextmanager

@@ -37,14 +37,13 @@ from strandline_cli.requeue.report import MAX_LISTED, Finding, Outcome, Report
 from strandline_cli.text import note
 from strandline_cluster.group_config import DEAD_LETTER_TOPIC
 from strandline_cluster.topic_config import is_compacted
+from strandline_cluster.wording import first_names
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
     from strandline_cli.requeue.run import Request
 
-_MAX_NAMED_GROUPS: Final = 10
-"""The most groups that the warning about other readers of the queue lists by name."""
 _PROGRESS_INTERVAL_S: Final = 0.25
 _LABELS: Final = {
     Outcome.SKIPPED: "skipped",
@@ -139,9 +138,7 @@ def _warn_about_other_readers(admin: AdminClient, cluster: AllGroups, request: R
     progress = cluster.topic_progress(cluster.describe(listings, skip_failed=True), [request.queue])
     readers = sorted(name for name, topics in progress.items() if request.queue in topics)
     if readers:
-        names = ", ".join(readers[:_MAX_NAMED_GROUPS])
-        if len(readers) > _MAX_NAMED_GROUPS:
-            names += ", ..."
+        names = first_names(readers, limit=10)
         warn(
             f"{request.queue} has {plural(len(readers), 'other group')}, which will get the jobs again too: {names}"
         )

@@ -44,14 +44,12 @@ from strandline_cli.client.positions import (
 )
 from strandline_cli.commands.words import is_spelled
 from strandline_cli.output import plural, print_table, printable, warn
-from strandline_cluster.wording import did_you_mean
+from strandline_cluster.wording import did_you_mean, first_names
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Command = Callable[..., Any]
-_MAX_NAMED_CLIENTS = 5
-"""The most client ids that the error about a group with members lists."""
 _KAFKA_SPELLINGS = ("--reset-offsets", "--reset-offset", "reset-offsets", "reset-offset")
 """The names of this command that select the behavior of Kafka's script."""
 
@@ -269,7 +267,7 @@ def _find_group_to_reset(
         )
     if group.members and not dry_run:
         client_ids = sorted({printable(member.client_id) for member in group.members})
-        clients = ", ".join(client_ids[:_MAX_NAMED_CLIENTS])
+        clients = first_names(client_ids)
         raise click.ClickException(
             f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
             "or preview with --dry-run. A consumer that was killed or has a group.instance.id remains a member "

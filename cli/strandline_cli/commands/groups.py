@@ -25,7 +25,7 @@ from strandline_cli.client.completion import names_of
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
-from strandline_cli.client.lookups import describe_with_permissions, is_permitted_on_cluster
+from strandline_cli.client.lookups import is_permitted_on_cluster, lookup_topic
 from strandline_cli.client.name_arguments import check_name, names_argument
 from strandline_cli.client.options import cluster_options
 from strandline_cli.client.results import result_of
@@ -174,7 +174,7 @@ def _warn_about_missing_letter_topic(admin: AdminClient, topic: str | None) -> N
     if not topic:
         return
     try:
-        exists = describe_with_permissions(admin, topic) is not None
+        exists = lookup_topic(admin, topic) is not None
     except click.ClickException as error:
         warn(f"cannot check that the dead-letter topic exists: {error.message}")
         return

@@ -35,7 +35,7 @@ import click
 from strandline_cli.client.admin.expiry import TopicExpiry
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.denials import advice, needs
-from strandline_cli.client.lookups import all_topics, describe_with_permissions, no_topic
+from strandline_cli.client.lookups import all_topics, lookup_topic, no_topic
 from strandline_cli.client.name_arguments import topic_argument
 from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.results import explain
@@ -58,7 +58,7 @@ from strandline_cli.output import plural, printable, warn
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.encoding import Encoder, encoder_options
 from strandline_cli.schemas.model import SchemaError
-from strandline_cli.text import duration
+from strandline_cluster.validation.quantity import duration_in_words
 from strandline_cluster.wording import did_you_mean
 
 if TYPE_CHECKING:
@@ -239,7 +239,7 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
     _check_topic(producer, topic)
     if description is None:
         _print_creation_notice(admin, topic)
-    _check_permission(topic, description or describe_with_permissions(admin, topic))
+    _check_permission(topic, description or lookup_topic(admin, topic, with_permissions=True))
     return producer
 
 
@@ -412,7 +412,7 @@ class _Writer:
         `names` are file names, where "-" is standard input. Sending stops at the first record that cannot be parsed or
         written. The records that were sent before it are still awaited, and then a ClickException describes the result.
         """
-        description = describe_with_permissions(self._admin, self._topic)
+        description = lookup_topic(self._admin, self._topic, with_permissions=True)
         if description:
             self._producer = _connect(self._target, self._admin, self._topic, description)
         else:
@@ -570,9 +570,9 @@ class _Writer:
         self._expired_count += 1
         if self._expired_count == 1:
             warn(
-                f"{location} is older than the topic's retention of {duration(self._expiry.retention_ms)}, so it may be "
-                f'deleted at once; to keep such records, remove their "timestamp", or first run: strandline topics alter '
-                f"{self._topic} --config retention.ms=-1"
+                f"{location} is older than the topic's retention of {duration_in_words(self._expiry.retention_ms)}, "
+                f'so it may be deleted at once; to keep such records, remove their "timestamp", or first run: '
+                f"strandline topics alter {self._topic} --config retention.ms=-1"
             )
 
     def _warn_about_placement(self, record: Record) -> None:

@@ -65,6 +65,7 @@ from strandline_cluster.store import AlreadyExists, Conflict, NotFound, retry_on
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import size
 from strandline_cluster.validation.schema import ManifestError
+from strandline_cluster.wording import name_brokers
 
 POLL_INTERVAL_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.
@@ -161,7 +162,7 @@ def _describe_scaling(old: Cluster, new: Cluster) -> str:
         )
     line = f"cluster {new.name}: {old.replicas} -> {plural(new.replicas, 'broker')}"
     changed_ids = range(min(old.replicas, new.replicas), max(old.replicas, new.replicas))
-    changed = summary.brokers_text(changed_ids)
+    changed = name_brokers(changed_ids)
     if new.replicas < old.replicas:
         verb = "hands" if len(changed_ids) == 1 else "hand"
         return f"{line}; {changed} first {verb} over all partitions"
@@ -230,7 +231,7 @@ def _change_brokers(
         session = _Session(store, DataDir(data_dir), output)
         await session.check_brokers(ids)
         change = await session.change_cluster(lambda spec: edit(spec, ids), wait=wait)
-        text = summary.brokers_text(ids)
+        text = name_brokers(ids)
         session.report(f"{text} {effect if len(ids) > 1 else _singular(effect)}")
         await session.follow(change, wait=wait)
 
@@ -611,7 +612,7 @@ def _choose_rebalance_to_cancel(snapshot: Snapshot) -> Rebalance:
     leaving = active[0].leaving
     verb = "is" if len(leaving) == 1 else "are"
     raise click.ClickException(
-        f"{summary.brokers_text(leaving)} {verb} being emptied; to cancel that: {snapshot.undo_commands}"
+        f"{name_brokers(leaving)} {verb} being emptied; to cancel that: {snapshot.undo_commands}"
     )
 
 

@@ -35,6 +35,7 @@ from strandline_cli.output import printable, warn
 from strandline_cli.schemas.options import registry_properties_option
 from strandline_cli.table.access import Access
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableSpecError, TableStatus
+from strandline_cluster.wording import plural
 
 logger = logging.getLogger("strandline_cli.table")
 
@@ -108,7 +109,7 @@ def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool)
         raise click.ClickException(f"{status.problem.reason}: {status.problem.message}")
     if is_interrupted:
         raise click.Abort
-    rows = f"{status.rows or 0:,} row{'' if status.rows == 1 else 's'}"
+    rows = plural(status.rows or 0, "row", ",")
     click.echo(f"{spec.table} has {rows}, {status.error_rows or 0:,} with errors")
     for partition, offset in status.open_transactions:
         warn(f"an open transaction holds back {spec.topic}-{partition} from offset {offset} on")

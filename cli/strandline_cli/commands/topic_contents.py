@@ -24,8 +24,7 @@ from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.topic_contents import ConsumingGroup, PartitionContents, TopicContents
 from strandline_cli.commands.lag_table import print_with_losses
 from strandline_cli.output import plural, print_table, printable
-from strandline_cli.text import duration
-from strandline_cluster.validation.quantity import size
+from strandline_cluster.validation.quantity import duration_in_words, size
 
 Json = dict[str, Any]
 COLUMNS: Final = ("FIRST", "END", "RECORDS", "IN-BUCKET", "ON-VOLUME")
@@ -124,7 +123,7 @@ def _describe_limits(settings: Mapping[str, str], prefix: str) -> str:
     size_bytes = int(settings.get(f"{prefix}.bytes", -1))
     limits = []
     if age_ms >= 0:
-        limits.append(duration(age_ms))
+        limits.append(duration_in_words(age_ms))
     if size_bytes >= 0:
         limits.append(f"up to {size(size_bytes)} per partition")
     return " or ".join(limits)

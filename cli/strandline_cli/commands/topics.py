@@ -32,6 +32,7 @@ from strandline_cli.client.admin.topics import (
     count_topics,
     describe_partitions,
     describe_settings,
+    online_numbers,
 )
 from strandline_cli.client.config_options import config_option, parse_assignments, parse_changes, unset_option
 from strandline_cli.client.connection import Target
@@ -39,7 +40,7 @@ from strandline_cli.client.denials import needs
 from strandline_cli.client.lookups import all_topics, find_topic
 from strandline_cli.client.name_arguments import names_argument
 from strandline_cli.client.options import Option, cluster_options
-from strandline_cli.client.results import NoResponseError, UnknownTopicError, result_of
+from strandline_cli.client.results import UnknownTopicError, rejection_of
 from strandline_cli.commands import topic_contents, topic_copy, topic_delete_records
 from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes, preview_deletion
 from strandline_cli.commands.words import Commands
@@ -152,10 +153,6 @@ class _RemoteDescription:
     """The settings that are not defaults. A value is None if the broker hides it."""
     partitions: Sequence[PartitionInfo]
     contents: TopicContents = field(default_factory=TopicContents)
-
-    @property
-    def online_partitions(self) -> list[int]:
-        return [info.partition for info in self.partitions if info.leader is not None]
 
     def to_json(self) -> Object:
         partitions = [
@@ -463,7 +460,8 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     selected_names = names or sorted(all_topics(admin).keys() - INTERNAL_TOPICS)
     descriptions = [_read_description(admin, name) for name in selected_names]
     if descriptions and output != NAME:
-        report = read_contents(target, {topic.name: topic.online_partitions for topic in descriptions}, admin)
+        online = {topic.name: online_numbers(topic.partitions) for topic in descriptions}
+        report = read_contents(target, online, admin)
         warn_each(report.omissions)
         if report.failure is not None:
             raise report.failure
@@ -739,19 +737,14 @@ def _report_results(outcome: str | None, futures: Mapping[str, Future[Any]]) -> 
     """
     failures = []
     for name, future in futures.items():
-        try:
-            result_of(future)
-        except NoResponseError:
-            raise
-        except click.ClickException as error:
+        if (rejection := rejection_of(future)) is not None:
             # librdkafka sends a version of DeleteTopics whose response has no error message.
-            is_deletion_forbidden = outcome == "deleted" and error.message == "Policy violation"
+            is_deletion_forbidden = outcome == "deleted" and rejection == "Policy violation"
             advice = _DELETION_ADVICE if is_deletion_forbidden else ""
-            message = f"topic {name}: {error.message}{advice}"
+            message = f"topic {name}: {rejection}{advice}"
             # An error's advice may suggest a command with the placeholder NAME, so fill in the topic.
             failures.append(message.replace("describe NAME", f"describe {name}"))
-        else:
-            if outcome is not None:
-                click.echo(f"topic/{name} {outcome}")
+        elif outcome is not None:
+            click.echo(f"topic/{name} {outcome}")
     if failures:
         raise click.ClickException("\n".join(failures))

@@ -43,6 +43,7 @@ from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreErro
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_cluster.validation.schema import ManifestError
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.topics.adoption import adoption_patch
 from strandline_operator.controller.topics.undelete import describe_deleted, parse_topic_id
 from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
@@ -189,7 +190,7 @@ def _no_deleted_topic(world: World, name: str) -> click.ClickException:
     deleted_names = sorted(
         {sets.topic_name for sets in world.sets if sets.deleting and sets.topic_id not in world.purged}
     )
-    hint = f"; deleted topics: {', '.join(deleted_names[:_MAX_LISTED_TOPICS])}" if deleted_names else ""
+    hint = f"; deleted topics: {first_names(deleted_names, _MAX_LISTED_TOPICS)}" if deleted_names else ""
     return click.ClickException(f"there is no deleted topic {name}: it never existed, or it was purged{hint}")
 
 

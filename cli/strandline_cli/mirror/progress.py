@@ -24,6 +24,7 @@ from strandline_cli.mirror.status import (
     TopicState,
     TopicStatus,
 )
+from strandline_cluster.wording import first_names
 
 # Problems that leave a topic in its normal state. Any other problem marks the topic as stalled.
 _NOT_STALLED: Final = (
@@ -210,9 +211,8 @@ def _check_source_still_written(topic: Topic, finals: dict[Partition, Checkpoint
             ranges.append(f"{partition.name} offsets {final.offset} to {end - 1}")
     if not ranges:
         return None
-    omitted = f" and {len(ranges) - _MAX_RANGES} more partitions" if len(ranges) > _MAX_RANGES else ""
     return Problem(
         Reason.SOURCE_STILL_WRITTEN,
         f"the source has records that are not copied, because the topic is promoted: "
-        f"{', '.join(ranges[:_MAX_RANGES])}{omitted}; move their producers",
+        f"{first_names(ranges, _MAX_RANGES)}; move their producers",
     )

@@ -59,9 +59,9 @@ from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
 from strandline_cli.reading import gaps
 from strandline_cli.reading.fetch import Batches, Empty, fetch_one
-from strandline_cli.text import duration
 from strandline_cluster.acl import AclRule, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
+from strandline_cluster.validation.quantity import duration_in_words
 
 T = TypeVar("T")
 _POLL_S: Final = 0.1
@@ -491,8 +491,8 @@ class TopicCopier:
         if retention_ms < _SHORT_RETENTION_MS:
             source = self._request.source
             warning = (
-                f"{source} has a retention of only {duration(retention_ms)}, after which the copied records begin to "
-                f"expire too; to keep them, raise retention.ms of {source} and make a new copy"
+                f"{source} has a retention of only {duration_in_words(retention_ms)}, after which the copied records "
+                f"begin to expire too; to keep them, raise retention.ms of {source} and make a new copy"
             )
             plan = plan._replace(warnings=[*plan.warnings, warning])
         return plan._replace(settings=raised)

@@ -19,7 +19,7 @@ from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.admin.record_deletion import request_deletion
 from strandline_cli.client.admin.topic_changes import create_topics, delete_topics
 from strandline_cli.client.admin.topics import wait_for_partitions
-from strandline_cli.client.lookups import describe_with_permissions, find_topic
+from strandline_cli.client.lookups import find_topic, lookup_topic
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.results import NoResponseError, is_error, result_of
 from strandline_cli.text import warn
@@ -64,7 +64,7 @@ class TemporaryTopic:
         admin, name = self._admin, self._name
         self._request_creation(replicas, {**_CONFIG, **config})
         wait_for_partitions(admin, {name: range(self._partitions)})
-        description = describe_with_permissions(admin, name) or find_topic(admin, name)
+        description = lookup_topic(admin, name, with_permissions=True) or find_topic(admin, name)
         if description.authorized_operations is not None:
             permitted = {operation.name.capitalize() for operation in description.authorized_operations}
             if missing := " and ".join(sorted(_OPERATIONS - permitted)):

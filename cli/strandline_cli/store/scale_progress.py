@@ -20,7 +20,7 @@ from strandline_cluster.model import (
     Rebalance,
 )
 from strandline_cluster.reasons import Reason
-from strandline_cluster.wording import plural
+from strandline_cluster.wording import name_brokers, plural
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,29 +87,29 @@ class Snapshot:
 
         not_running = frozenset(range(cluster.replicas)) - self.running_brokers
         if not_running:
-            waiting = f"waiting for {summary.brokers_text(not_running)} to serve"
+            waiting = f"waiting for {name_brokers(not_running)} to serve"
             reason = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
             return f"{waiting}; {reason}" if reason else waiting
 
         with_served_topics = self.brokers_to_empty & self._assigned_brokers()
         if with_served_topics:
-            return f"planning how to empty {summary.brokers_text(with_served_topics)}"
+            return f"planning how to empty {name_brokers(with_served_topics)}"
 
         with_deleted_topics = self.brokers_to_empty & self._brokers_with_deleted_topics()
         if with_deleted_topics:
             reported: str = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
             if "deleted topics" in reported:
                 return reported
-            return f"moving deleted topics off {summary.brokers_text(with_deleted_topics)}"
+            return f"moving deleted topics off {name_brokers(with_deleted_topics)}"
 
         # A drained broker keeps running, so only the removed ones must stop.
         stopping = self.brokers_to_empty - cluster.drained
         if stopping:
-            return f"waiting for {summary.brokers_text(stopping)} to stop"
+            return f"waiting for {name_brokers(stopping)} to stop"
 
         unused = self._unused_brokers()
         if unused and cluster.rebalance_automatic:
-            return f"planning which partitions move to {summary.brokers_text(unused)}"
+            return f"planning which partitions move to {name_brokers(unused)}"
 
         moving_count = len(summary.reassignments(self.slices))
         return f"{plural(moving_count, 'partition')} being moved" if moving_count else ""

@@ -31,6 +31,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import POSITIVE, Reason
 from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time, parse_time_ms
 from strandline_cluster.validation.schema import definitions
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.brokers.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.bucket.restore import RESTORED
 from strandline_operator.controller.status.bucket_conditions import (
@@ -284,7 +285,7 @@ def is_active(rebalance: Rebalance) -> bool:
 def rebalance_line(rebalance: Rebalance, slices: Iterable[PartitionSet]) -> str:
     """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
     if rebalance.leaving:
-        purpose = f"emptying {brokers_text(rebalance.leaving)}"
+        purpose = f"emptying {name_brokers(rebalance.leaving)}"
     else:
         purpose = "spreading partitions over all brokers"
     if rebalance.plan is None:
@@ -325,12 +326,6 @@ def _to_copy(rebalance: Rebalance) -> str:
     in_bucket = rebalance.status.get("inBucket", "0 B")
     note = f" ({in_bucket} more are in the bucket)" if in_bucket != "0 B" else ""
     return f"{rebalance.status.get('toCopy', '?')} to copy{note}, about {rebalance.status.get('estimatedSeconds', '?')} s"
-
-
-def brokers_text(broker_ids: Iterable[int]) -> str:
-    """Return `broker 3` or `brokers 3 and 4`."""
-    *others, last = map(str, sorted(broker_ids))
-    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
 
 
 def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> list[str]:

@@ -17,6 +17,7 @@ from typing import Final
 from strandline_cluster.model import ClusterState, Object
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.brokers.scaling import may_remove
 from strandline_operator.controller.status.conditions import NEVER, Problem
 from strandline_operator.kopf_app.rolling import is_settled
@@ -87,10 +88,8 @@ def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Pr
 
 
 def _list_fields(fields: Sequence[str]) -> str:
-    text = "; ".join(field[:_MAX_REASON_LENGTH] for field in fields[:_MAX_FIELDS])
-    if len(fields) > _MAX_FIELDS:
-        text += f"; and {len(fields) - _MAX_FIELDS} more"
-    return text
+    shortened = [field[:_MAX_REASON_LENGTH] for field in fields]
+    return first_names(shortened, _MAX_FIELDS, separator="; ")
 
 
 def removed_broker_ids(state: ClusterState | None) -> list[int]:

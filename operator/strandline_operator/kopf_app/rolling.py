@@ -136,7 +136,7 @@ class RollingUpdate:
         problems = list(progress.problems)
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
         if all(problem.reason is not Reason.ROLLING_UPDATE for problem in problems):
-            problems.append(_problem(f"waiting for {name_brokers(sorted(self._restarting))} to be ready"))
+            problems.append(_problem(f"waiting for {name_brokers(self._restarting)} to be ready"))
         # Each problem is repeated for each restarting broker. The status thus knows which brokers are unavailable on
         # purpose, and keeps the Cluster ready.
         restarting_ids = sorted(self._restarting)
@@ -242,7 +242,7 @@ class RollingUpdate:
             if is_deleted:
                 self._replaced_uids.add(metadata["uid"])
                 self._restarting.add(other.broker_id)
-        message = f"restarting {name_brokers(sorted(self._restarting))}: {restart.reason}"
+        message = f"restarting {name_brokers(self._restarting)}: {restart.reason}"
         self._notify(Notice(CLUSTER, self._cluster_name, "BrokerRestarted", message))
         self._problems = (_problem(message),)
         return Progress(done=False, problems=self._problems)

@@ -26,6 +26,7 @@ from strandline_cluster.model import CLUSTER, LABEL_CLUSTER, Object
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.quantity import parse_quantity
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
@@ -286,10 +287,7 @@ def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Obje
 def names_of(claims: Iterable[Object]) -> str:
     """Return the names of the first claims, and how many more there are."""
     names = [str(claim["metadata"]["name"]) for claim in claims]
-    text = ", ".join(names[:_MAX_NAMED_CLAIMS])
-    if len(names) > _MAX_NAMED_CLAIMS:
-        text += f" and {len(names) - _MAX_NAMED_CLAIMS} more"
-    return text
+    return first_names(names, _MAX_NAMED_CLAIMS)
 
 
 def _may_grow(storage_class: Object | None) -> bool:

@@ -116,10 +116,10 @@ class KubernetesClient:
                     schemas[name["kind"]] = schema
         return schemas
 
-    async def get(self, kind: str, namespace: str, name: str) -> Object | None:
+    async def get(self, kind: str, namespace: str, name: str, *, accept: str = JSON) -> Object | None:
         """Return the object, or None if it does not exist."""
         try:
-            obj: Object = await self._api.request("GET", _path(kind, namespace, name))
+            obj: Object = await self._api.request("GET", _path(kind, namespace, name), accept=accept)
         except ApiRejection as rejection:
             if rejection.code == 404:
                 return None
@@ -128,13 +128,7 @@ class KubernetesClient:
 
     async def metadata(self, kind: str, namespace: str, name: str) -> Object | None:
         """Return the object with only its metadata, or None if it does not exist. A Secret's data is not transferred."""
-        try:
-            obj: Object = await self._api.request("GET", _path(kind, namespace, name), accept=_METADATA_ONLY)
-        except ApiRejection as rejection:
-            if rejection.code == 404:
-                return None
-            raise
-        return obj
+        return await self.get(kind, namespace, name, accept=_METADATA_ONLY)
 
     async def list(
         self,

@@ -19,7 +19,7 @@ import click
 from strandline_cli.client import denials
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, to_click
 from strandline_cli.client.connection import TIMEOUT_S
-from strandline_cli.client.results import NoResponseError, result_of
+from strandline_cli.client.results import rejection_of, result_of
 from strandline_cli.kafka.requests.access import delete_rules
 from strandline_cluster import acl
 
@@ -141,12 +141,8 @@ def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
         raise click.ClickException(str(error)) from None
     failures = {}
     for rule, binding in bindings.items():
-        try:
-            result_of(futures[binding])
-        except NoResponseError:
-            raise
-        except click.ClickException as error:
-            failures[rule] = error.message
+        if (rejection := rejection_of(futures[binding])) is not None:
+            failures[rule] = rejection
     return failures
 
 

@@ -61,12 +61,9 @@ def committed_offsets(
 
 
 def _can_fetch(protocol: ProtocolAdmin, request_timeout_s: float) -> bool:
-    """Return whether `protocol` can send OffsetFetch. The time allows for a second broker if the first is stalled."""
+    """Return whether `protocol` can send OffsetFetch."""
     try:
-        return protocol.retrying(
-            lambda: protocol.supports_once(ApiKey.OFFSET_FETCH, BATCHED_OFFSETS_VERSION, request_timeout_s),
-            2 * request_timeout_s,
-        )
+        return protocol.supports(ApiKey.OFFSET_FETCH, BATCHED_OFFSETS_VERSION, 2 * request_timeout_s)
     except click.ClickException:
         return False  # librdkafka may still connect, and reports the failure otherwise.
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 
 from strandline_cli.client.admin.topic_changes import configure
-from strandline_cli.client.results import NoResponseError, is_error, result_of
+from strandline_cli.client.results import is_error, rejection_of, result_of
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -111,12 +111,8 @@ def alter_configs(
     futures = configure(admin, list(names), wanted, validate_only=validate_only, kind="group")
     failures = {}
     for name, future in futures.items():
-        try:
-            result_of(future)
-        except NoResponseError:
-            raise
-        except click.ClickException as error:
-            is_unsupported = "resource type" in error.message.lower()
+        if (rejection := rejection_of(future)) is not None:
+            is_unsupported = "resource type" in rejection.lower()
             advice = "; group configs need Kafka 4.0 or later" if is_unsupported else ""
-            failures[name] = error.message + advice
+            failures[name] = rejection + advice
     return failures

@@ -24,6 +24,7 @@ import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -139,14 +140,12 @@ class ProtocolAdmin:
         """Like `send`, without retries."""
         return self.call_once(lambda cluster: cluster.send(api, body, broker_id), broker_id)
 
-    def supports(self, api: ApiKey, version: int | None = None) -> bool:
+    def supports(self, api: ApiKey, version: int | None = None, timeout_s: float = TIMEOUT_S) -> bool:
         """Return whether the cluster supports a version of an API, by default the oldest that this client sends."""
-        return self.retrying(lambda: self.supports_once(api, version))
-
-    def supports_once(self, api: ApiKey, version: int | None = None, timeout_s: float = TIMEOUT_S) -> bool:
-        """Like `supports`, without retries."""
         wanted = VERSIONS[api].start if version is None else version
-        return self.call_once(lambda cluster: cluster.supports(api, wanted), None, timeout_s)
+        # An attempt gets half of the time, which allows for a second broker if the first is stalled.
+        attempt = partial(self.call_once, lambda cluster: cluster.supports(api, wanted), None, timeout_s / 2)
+        return self.retrying(attempt, timeout_s)
 
     def read_configs(
         self, broker_id: int, resource: Resource, names: Sequence[str], keys: Sequence[str], timeout_s: float

@@ -81,7 +81,7 @@ def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     """Return the partitions of a topic, in order. Raises ClickException if the topic does not exist."""
     partitions = _read_replicas(admin, topic)
     # ListOffsets for a partition without a leader would wait until it times out.
-    online = [(topic, number) for number in _online_numbers(partitions)]
+    online = [(topic, number) for number in online_numbers(partitions)]
     starts, ends = known_offsets(admin, online, "earliest"), known_offsets(admin, online, "latest")
     return [
         replace(info, start=starts.get((topic, info.partition)), end=ends.get((topic, info.partition)))
@@ -105,7 +105,8 @@ def _read_replicas(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     return sorted(partitions, key=lambda info: info.partition)
 
 
-def _online_numbers(partitions: Iterable[PartitionInfo]) -> set[int]:
+def online_numbers(partitions: Iterable[PartitionInfo]) -> set[int]:
+    """Return the numbers of the partitions that have a leader."""
     return {info.partition for info in partitions if info.leader is not None}
 
 
@@ -120,7 +121,7 @@ def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[
     for topic, numbers in partitions.items():
         while time.monotonic() < deadline:
             with contextlib.suppress(UnknownTopicError):
-                if _online_numbers(_read_replicas(admin, topic)) >= set(numbers):
+                if online_numbers(_read_replicas(admin, topic)) >= set(numbers):
                     break
             time.sleep(_METADATA_POLL_S)
 

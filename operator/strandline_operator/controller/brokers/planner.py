@@ -263,7 +263,7 @@ def _remark(objective: Objective, moves: int, later: int, before: int, after: in
     if not objective.spread and moves:
         return plural(moves, "move")
     if not objective.spread:
-        return f"0 moves: nothing is on {name_brokers(sorted(objective.emptied))}"
+        return f"0 moves: nothing is on {name_brokers(objective.emptied)}"
     if moves:
         return f"{plural(moves, 'move')}; imbalance is {before} % before and {after} % after them"
     text = f"0 moves: imbalance is {after} %, limit {LIMIT_PERCENT} %"
@@ -512,7 +512,7 @@ class _Draft:
             )
             yield (
                 f"the volumes of the brokers that remain lack {size(sum(lacking.values()))} for what is on "
-                f"{name_brokers(sorted(self._emptied))} ({where}): enlarge them, shorten retention, or keep more brokers"
+                f"{name_brokers(self._emptied)} ({where}): enlarge them, shorten retention, or keep more brokers"
             )
 
     def separate(self) -> None:

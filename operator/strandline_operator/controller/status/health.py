@@ -233,7 +233,7 @@ def _entry_of(problems: Sequence[Reported], name_of: Callable[[UUID], str | None
         if problem.topic_id is not None:
             topic_name = name_of(problem.topic_id)
             partition_names += [f"{topic_name}-{number}" for number in problem.partitions]
-    subject = name_brokers(sorted({problem.broker for problem in problems}))
+    subject = name_brokers({problem.broker for problem in problems})
     if partition_names:
         unique_names = list(dict.fromkeys(partition_names))
         subject = f"{first_names(unique_names)} on {subject}"

@@ -27,6 +27,7 @@ from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD
 from strandline_cluster.patches import patch_annotation
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.slices import patch_slice
@@ -238,7 +239,6 @@ def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
         return "no deleted topic of this name is left"
     listed = [
         f"{sets.topic_id} (deleted {format_time(sets.deleted_at_ms)}, kept until {format_time(sets.purge_at_ms)})"
-        for sets in deleted[:_LISTED_MAX]
+        for sets in deleted
     ]
-    more = f" and {len(deleted) - _LISTED_MAX} more" if len(deleted) > _LISTED_MAX else ""
-    return f"deleted topics of this name: {', '.join(listed)}{more}"
+    return f"deleted topics of this name: {first_names(listed, _LISTED_MAX)}"

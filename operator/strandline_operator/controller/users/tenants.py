@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 from strandline_cluster import tenancy, topic_config
 from strandline_cluster.json_patch import pointer
@@ -29,9 +29,6 @@ from strandline_operator.controller.actions import Action, Delete, Patch, permit
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.ownership import owner_or_heir
 from strandline_operator.controller.world import World
-
-_NAMED_NAMESPACES: Final = 5
-"""The number of namespaces that one message lists."""
 
 
 def record_grants(world: World) -> list[Action]:
@@ -178,7 +175,7 @@ def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[
 
     rejected = [f"{name}: {reason}" for name, reason in sorted(world.tenancy.rejected.items())]
     if rejected:
-        message = f"these namespaces are not tenants. {_join_first(rejected, '. ')}"
+        message = f"these namespaces are not tenants. {first_names(rejected, separator='. ')}"
         yield Problem(Reason.TENANTS_REJECTED, message, Effect.WARNING)
 
     unreadable = unlisted(world)
@@ -186,7 +183,7 @@ def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[
         advice = (
             "; if this lasts, grant it the permissions of its chart (with watchNamespace, set watchTenants)"
         )
-        message = f"the operator has not listed {_join_first(unreadable, ', ')}{advice}"
+        message = f"the operator has not listed {first_names(unreadable)}{advice}"
         yield Problem(Reason.TENANTS_UNREADABLE, message, Effect.WARNING)
 
     if over_retention:
@@ -195,14 +192,6 @@ def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[
             "the limit applies once each has a Topic that is neither paused nor rejected"
         )
         yield Problem(Reason.TENANT_LIMIT_EXCEEDED, message, Effect.WARNING)
-
-
-def _join_first(items: list[str], separator: str) -> str:
-    """Join the first items, and say how many more there are."""
-    shown = items[:_NAMED_NAMESPACES]
-    if len(items) > len(shown):
-        shown.append(f"{len(items) - len(shown)} more")
-    return separator.join(shown)
 
 
 def limiting_tenant(world: World, topic: Topic) -> Tenant | None:

@@ -42,7 +42,7 @@ class Producer:
 def report_of(monkeypatch):
     def run(text, results):
         producer = Producer(results)
-        monkeypatch.setattr(produce, "describe_with_permissions", lambda *_: True)
+        monkeypatch.setattr(produce, "lookup_topic", lambda *_, **__: True)
         monkeypatch.setattr(produce, "_connect", lambda *_: producer)
         monkeypatch.setattr(produce, "time", SimpleNamespace(monotonic=lambda: producer.now))
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(text))))

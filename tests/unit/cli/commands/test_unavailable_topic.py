@@ -7,7 +7,7 @@ import click
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
-from strandline_cli.client.lookups import describe_with_permissions, permitted_topics
+from strandline_cli.client.lookups import lookup_topic, permitted_topics
 from strandline_cli.commands.group_reset import _reject_lost_partitions
 
 
@@ -21,7 +21,7 @@ class Admin:
 
 def test_produce_reports_an_unavailable_topic():
     with pytest.raises(click.ClickException, match=r"topic lost: Leader not available; .*strandline status"):
-        describe_with_permissions(Admin(), "lost")
+        lookup_topic(Admin(), "lost")
 
 
 def test_a_reset_names_a_lost_partition_and_works_on_the_others():
