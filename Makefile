@@ -103,6 +103,7 @@ BASIC_SCENARIOS := $(addprefix tests/cluster/, \
   groups/test_groups.py \
   lifecycle/test_lifecycle.py \
   mirrors/test_mirror_forced_promotion.py \
+  reading/test_probes_of_intact_logs.py \
   replication/test_replication.py \
   restore/test_flush.py \
   rollback/test_volume_stamp.py \
