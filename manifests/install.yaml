@@ -5795,9 +5795,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5819,9 +5819,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
@@ -5838,9 +5838,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
 data:
   strandline.json: |
     {
@@ -6247,9 +6247,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6330,9 +6330,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6356,9 +6356,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6385,9 +6385,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6411,9 +6411,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.4.0"
+    helm.sh/chart: "strandline-0.5.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-1"
 spec:
@@ -6436,9 +6436,9 @@ spec:
         app.kubernetes.io/component: operator
         strandline.io/release: strandline
         app.kubernetes.io/part-of: strandline
-        app.kubernetes.io/version: "0.4.0"
+        app.kubernetes.io/version: "0.5.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: "strandline-0.4.0"
+        helm.sh/chart: "strandline-0.5.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
@@ -6454,14 +6454,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "ghcr.io/strandline/strandline:0.4.0"
+          image: "ghcr.io/strandline/strandline:0.5.0"
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
             - name: DEPLOYMENT_NAME
               value: strandline-operator
             - name: STRANDLINE_OPERATOR_IMAGE
-              value: "ghcr.io/strandline/strandline:0.4.0"
+              value: "ghcr.io/strandline/strandline:0.5.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS
