@@ -3,6 +3,8 @@
 import contextlib
 import signal
 import socket
+import subprocess
+import sys
 
 import click
 import pytest
@@ -19,6 +21,15 @@ from strandline_cli.console.queries import Queries
 
 CONFIG = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable": "false"}
 COMMITTED = {"billing": {("orders", 0): 1}}
+LATE_COORDINATOR = """
+import sys
+from confluent_kafka.admin import AdminClient
+from strandline_cli.client.admin import groups
+
+admin = AdminClient({"bootstrap.servers": sys.argv[1]})
+for groups.TIMEOUT_S in (0.2, 30):
+    print(list(groups.describe_groups(admin, ["billing"], lambda: admin, skip_failed=True)), flush=True)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -80,6 +91,20 @@ def test_the_lag_is_the_brokers_count_also_beyond_what_the_client_reads_and_with
     strandline("produce", "payments", *server, stdin="a\nb\n")
     assert lags("late") == [(None, 2)]
     strandline("groups", "delete", "ledger", "late", *server)
+
+
+def test_a_coordinator_that_responds_after_the_timeout_does_not_abort_the_process(cluster):
+    command = [sys.executable, "-c", LATE_COORDINATOR, cluster.bootstrap]
+    for broker_id in range(3):
+        cluster.signal(broker_id, signal.SIGSTOP)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as client:
+        try:
+            assert client.stdout.readline() == "[]\n"
+        finally:
+            for broker_id in range(3):
+                cluster.signal(broker_id, signal.SIGCONT)
+        assert client.wait() == 0
+    await_full(cluster)
 
 
 def test_open_consoles_follow_a_group_to_its_new_coordinator(cluster, tmp_path):

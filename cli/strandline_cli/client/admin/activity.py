@@ -51,11 +51,7 @@ def read_activity(
 
 
 def require_coordinator(protocol: ProtocolAdmin, name: str) -> None:
-    """Raise NoResponseError within seconds if a group's coordinator does not respond.
-
-    librdkafka would wait much longer. A short timeout is no remedy there, because a request to a coordinator that has
-    timed out can abort the process.
-    """
+    """Raise NoResponseError within seconds if a group's coordinator does not respond. librdkafka would wait much longer."""
 
     def probe() -> None:
         coordinators, _ = protocol.find_coordinators([name], KeyType.GROUP, _PROBE_TIMEOUT_S)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from strandline_cli.client.admin.group_descriptions import request_descriptions
 from strandline_cli.client.admin.topic_changes import configure
 from strandline_cli.client.results import is_error, rejection_of, result_of
 
@@ -85,9 +86,7 @@ def _groups_without_permission(admin: AdminClient, names: list[str]) -> list[str
     """Return the groups on which the user is known to lack DescribeConfigs. The broker logs no denial for this check."""
     if not names:
         return []
-    futures = admin.describe_consumer_groups(
-        names, include_authorized_operations=True, request_timeout=_DESCRIBE_TIMEOUT_S
-    )
+    futures = request_descriptions(admin, names, _DESCRIBE_TIMEOUT_S, with_permissions=True)
     denied = []
     for name, future in futures.items():
         try:

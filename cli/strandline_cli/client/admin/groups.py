@@ -32,6 +32,7 @@ import click
 from strandline_broker.share.failures import FailedRecords
 from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.committed import Offsets, committed_offsets
+from strandline_cli.client.admin.group_descriptions import request_descriptions
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import lags
@@ -234,7 +235,7 @@ def _describe_when_loaded(admin: AdminClient, names: Collection[str]) -> dict[st
     backoff = Backoff(random.SystemRandom(), cap_s=_MAX_LOAD_PAUSE_S)
     pending, deadline = list(names), time.monotonic() + TIMEOUT_S
     while True:
-        futures |= admin.describe_consumer_groups(pending, request_timeout=TIMEOUT_S)
+        futures |= request_descriptions(admin, pending, TIMEOUT_S)
         pending = [
             name for name in pending if is_error(futures[name], KafkaError.COORDINATOR_LOAD_IN_PROGRESS)
         ]
