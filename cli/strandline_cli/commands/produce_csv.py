@@ -39,7 +39,8 @@ _DECLARE_DELIMITER: Final = "declare the delimiter in a first line such as sep=;
 _SAMPLE_LINES: Final = 30
 """The lines with content from which the delimiter and the header are detected."""
 _SAMPLE_CHARACTERS: Final = 1 << 20
-_NUMBER: Final = re.compile(r"[-+]?\d[\d.,]*")
+_INDEX_NAME: Final = "index"
+_NUMBER: Final = re.compile(r"[-+]?\.?\d[\d.,]*([eE][-+]?\d+)?")
 _YEAR: Final = re.compile(r"(19|20)\d\d")
 _VALUE_KINDS: Final = {
     "year": _YEAR,
@@ -94,8 +95,10 @@ def read_csv(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, by
         rows = _parse(chain(sample, lines), delimiter, is_spaced=_is_spaced(sample, delimiter))
         for row in rows:
             if row.number >= header_number:
-                _check_header(row, [later for later in sample_rows if later.number > row.number])
-                yield from _records(row, rows)
+                later_rows = [later for later in sample_rows if later.number > row.number]
+                _check_header(row, later_rows)
+                _warn_about_recurring_name(row, later_rows)
+                yield from _records(row, _column_names(row, later_rows), rows)
                 return
             warn(f"row {row.number} is skipped as a title: {''.join(row.names)[:60]}")
 
@@ -211,8 +214,7 @@ def _find_header(rows: Sequence[_Row]) -> int:
     )
 
 
-def _records(header: _Row, rows: Iterable[_Row]) -> Iterator[tuple[int, bytes]]:
-    names = _column_names(header)
+def _records(header: _Row, names: Sequence[str], rows: Iterable[_Row]) -> Iterator[tuple[int, bytes]]:
     note(f"row {header.number} names the fields: {', '.join(filter(None, names))[:200]}")
     last_row = None
     for row in rows:
@@ -242,6 +244,20 @@ def _check_header(header: _Row, later_rows: Sequence[_Row]) -> None:
             )
 
 
+def _warn_about_recurring_name(header: _Row, later_rows: Sequence[_Row]) -> None:
+    """Warn if a column has its own name as a value. That is no error, because a list of fields may include "name"."""
+    for row in later_rows:
+        if row.cells == header.cells:
+            continue
+        for name, cell in zip(header.names, row.names, strict=False):
+            if name and name == cell:
+                warn(
+                    f"row {header.number} may be data, because row {row.number} also has {name[:60]!r}, but it names "
+                    "the fields and is not sent; if the file has no header, add one"
+                )
+                return
+
+
 def _form_of(cell: str) -> str | None:
     """Return what similar values have in common, such as `0-0-0` for dates. Return None for plain text."""
     for kind, pattern in _VALUE_KINDS.items():
@@ -251,15 +267,23 @@ def _form_of(cell: str) -> str | None:
     return form if number_count else None
 
 
-def _column_names(header: _Row) -> list[str]:
+def _column_names(header: _Row, later_rows: Sequence[_Row]) -> list[str]:
     """Return the header's names, up to the last column that has one. Raises InputError."""
     names = header.names
     while not names[-1]:
         names.pop()
+    if not names[0] and _INDEX_NAME not in names and _has_row_labels(later_rows):
+        names[0] = _INDEX_NAME
     for name, uses in Counter(filter(None, names)).items():
         if uses > 1:
             raise InputError(f"has {uses} columns named {name!r}; give each its own name", header.number)
     return names
+
+
+def _has_row_labels(rows: Sequence[_Row]) -> bool:
+    """Return whether the first column identifies each row. pandas and R write such a column without a name."""
+    labels = {row.names[0] for row in rows} - {""}
+    return bool(rows) and len(labels) == len(rows)
 
 
 def _fields(row: _Row, names: Sequence[str], header_number: int) -> dict[str, str]:

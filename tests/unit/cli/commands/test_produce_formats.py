@@ -54,6 +54,9 @@ def test_a_spreadsheets_file_gives_the_clean_records(text, encoding):
         ("city,2026\nOslo, 3\n", [{"city": "Oslo", "2026": " 3"}]),
         ("q1,2026-05-01,2026\nA1,7,1500\n", [{"q1": "A1", "2026-05-01": "7", "2026": "1500"}]),
         ('a, b, c\n1,"x,y", 2\n', [{"a": "1", "b": "x,y", "c": "2"}]),
+        (",a,b\n0,x,y\n1,x,z\n", [{"index": "0", "a": "x", "b": "y"}, {"index": "1", "a": "x", "b": "z"}]),
+        ('"","mpg","cyl"\n"Fiat",32.4,4\n', [{"index": "Fiat", "mpg": "32.4", "cyl": "4"}]),
+        (",a,b\n,1,2\n", [{"a": "1", "b": "2"}]),
         ("a,b\n", []),
         ("", []),
     ],
@@ -76,6 +79,10 @@ def test_a_byte_order_mark_overrides_the_named_encoding():
         ("csv", "People\nname,city\nAda,London\n", 1, "if it is a title"),
         ("csv", f"Orders, May\n{CLEAN}", 2, "remove row 1 if it is a title"),
         ("csv", "1,boots\n2,hat\n", 1, "begin the file with a header"),
+        ("csv", "5.1e-02,4.8E+02\n-3.2e-01,-8.5E-01\n", 1, "begin the file with a header"),
+        ("csv", ".5,-.25\n1.5,2\n", 1, "begin the file with a header"),
+        ("csv", ",index,b\n0,1,2\n", 2, "column 1, which has no name"),
+        ("csv", ",Ada,Oslo\nDr,Bo,Cork\n,Cy,Rome\n", 2, "column 1, which has no name"),
         ("csv", "2001,boots\n2002,hat\n", 1, "begin the file with a header"),
         ("csv", "ORD-9,boots\nORD-10,hat\n", 1, "begin the file with a header"),
         ("csv", "2026-05-01 10:00,login\n2026-05-02 9:30,logout\n", 1, "begin the file with a header"),
@@ -163,6 +170,15 @@ def test_rows_of_units_and_totals_cause_warnings(capsys):
     warnings = capsys.readouterr().err
     assert "row 2 looks like a row of units" in warnings
     assert "row 4 looks like a row of totals" in warnings
+
+
+@pytest.mark.parametrize(
+    ("text", "is_suspect"),
+    [("Ada,Oslo\nBo,Cork\nCy,Oslo\n", True), ("name,city,\nBo,Cork,\nname,city,\ncity,Oslo,\n", False)],
+)
+def test_a_name_that_recurs_in_its_column_causes_a_warning(text, is_suspect, capsys):
+    assert len(records(text, "csv")) == 2
+    assert ("row 1 may be data" in capsys.readouterr().err) == is_suspect
 
 
 def test_an_object_that_wraps_the_rows_causes_a_warning(capsys):
