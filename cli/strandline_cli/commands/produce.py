@@ -54,6 +54,7 @@ from strandline_cli.commands.produce_input import (
 from strandline_cli.commands.produce_json import parse_json
 from strandline_cli.commands.produce_outcomes import Line, Outcome, Outcomes, outcome_of
 from strandline_cli.commands.words import files, is_spelled
+from strandline_cli.kafka.settings import allows_idempotence
 from strandline_cli.output import plural, printable, warn
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.schemas.encoding import Encoder, encoder_options
@@ -224,7 +225,7 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
     metadata request then makes the broker create the topic, if the cluster allows that. Raises ClickException.
     """
     settings = {
-        "enable.idempotence": _allows_idempotence(target.settings),
+        "enable.idempotence": allows_idempotence(target.settings),
         "delivery.timeout.ms": 0,  # No limit, because `_Writer` enforces the timeout.
         "message.max.bytes": MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
@@ -295,16 +296,6 @@ def _check_encoding(encoding: str | None) -> None:
             raise click.UsageError(
                 f"--encoding {encoding}: unknown; Windows files often have cp1252"
             ) from None
-
-
-def _allows_idempotence(settings: Mapping[str, str]) -> bool:
-    """Return whether the producer can be idempotent by default.
-
-    Idempotence requires acks=all and retries. If the user has chosen otherwise, it is turned off, as in the Java
-    client.
-    """
-    acks = settings.get("acks", settings.get("request.required.acks", "all"))
-    return acks.lower() in ("all", "-1") and settings.get("retries") != "0"
 
 
 def _explain_extra_argument(topic: str, word: str) -> str:

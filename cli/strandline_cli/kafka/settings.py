@@ -466,3 +466,13 @@ def user_of(settings: Mapping[str, str]) -> str:
     except (OSError, ValueError):
         return "the user of your certificate"
     return f"the user of the certificate {certificate.subject.rfc4514_string()}"
+
+
+def allows_idempotence(settings: Mapping[str, str]) -> bool:
+    """Return whether a producer can be idempotent by default.
+
+    Idempotence requires acks=all and retries. If the user has chosen otherwise, it is turned off, as in the Java
+    client.
+    """
+    acks = settings.get("acks", settings.get("request.required.acks", "all"))
+    return acks.lower() in ("all", "-1") and settings.get("retries") != "0"

@@ -19,6 +19,7 @@ import click
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import known_offsets
 from strandline_cli.client.results import NoResponseError, explain, is_end
+from strandline_cli.kafka.settings import allows_idempotence
 from strandline_cli.perf.trial import DELIVERY_TIMEOUT_S, ClientEvents
 
 if TYPE_CHECKING:
@@ -99,9 +100,8 @@ class KafkaClients:
 
     def _producer_settings(self, target: Target) -> dict[str, Any]:
         load = self._load
-        acks = target.settings.get("acks", target.settings.get("request.required.acks", "all"))
         return {
-            "enable.idempotence": acks in ("all", "-1"),  # as in Java
+            "enable.idempotence": allows_idempotence(target.settings),
             "message.timeout.ms": 1000 * DELIVERY_TIMEOUT_S,
             "message.max.bytes": max(1_000_000, load.record_bytes + 1024),
             "queue.buffering.max.kbytes": max(_QUEUE_BYTES // load.producers, 2 * load.record_bytes) // 1024,

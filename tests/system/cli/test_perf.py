@@ -238,3 +238,7 @@ def test_the_partitions_of_the_status_add_up_to_the_leaders(cluster, server):
     for option in (server, f"--data-dir={cluster.data_dir}"):
         assert ", 2 partitions, 3 internal partitions, " in strandline("status", option)
         assert int(json.loads(strandline("status", "-o", "json", option))["brokers"][0]["leads"]) == 5
+
+
+def test_a_producer_without_retries_can_be_measured(server):
+    assert invoke("perf", *SHORT, "-X", "retries=0", server).exit_code == 0
