@@ -42,7 +42,7 @@ MUTANTS = {
         demotions.slow_zone,
         {"brokers": 6},
         WRONG,
-        (demotion.Demoter, "step", "len(suspects) == 1", "len(suspects) >= 1"),
+        (demotion, "_choose_candidate", "len(suspects) == 1", "len(suspects) >= 1"),
     ),
     "a floor of one": (
         demotions.second_broker_dies,

@@ -96,6 +96,26 @@ async def cut_after_another_demotion(timed, pause_s):
         assert await timed.slowest_write_s(5) < FAST_S
 
 
+async def cut_beside_a_slow_broker(timed):
+    with sick("volume-125ms", timed.nodes[0]):
+        await timed.until(lambda: timed.cluster.demoted_id == 0, 20, "the first demotion")
+        with sick("cut", timed.nodes[SICK]):
+            await until_demoted(timed, 20)
+            await asyncio.sleep(3)
+            assert await timed.slowest_write_s(5) < 1
+            assert timed.cluster.demotion_count == 2
+
+
+async def cut_beside_a_dead_broker(timed):
+    timed.nodes[0].kill()
+    await asyncio.sleep(15)
+    with sick("cut", timed.nodes[SICK]):
+        await asyncio.sleep(15)
+        assert timed.cluster.demoted_id == SICK, "no demotion"
+        assert all(SICK not in state.isr_ids for state in timed.states() if 0 not in state.replicas)
+        assert all(len(state.isr) >= 2 for state in timed.states())
+
+
 async def switch_off(timed):
     with sick("volume-125ms", timed.nodes[SICK]):
         await until_demoted(timed)

@@ -61,6 +61,14 @@ def test_a_cut_does_not_wait_for_a_broker_that_has_healed(pause_s):
     run_timed(partial(demotions.cut_after_another_demotion, pause_s=pause_s))
 
 
+def test_a_cut_does_not_wait_for_a_slow_broker():
+    run_timed(demotions.cut_beside_a_slow_broker, interval_s=2)
+
+
+def test_a_cut_does_not_wait_for_a_dead_broker():
+    run_timed(demotions.cut_beside_a_dead_broker, brokers=4, interval_s=2)
+
+
 @pytest.mark.parametrize("min_isr", [1, 2])
 @pytest.mark.parametrize("scenario", [demotions.second_broker_dies, demotions.second_broker_drains])
 def test_a_demoted_broker_rejoins_when_it_is_needed(scenario, min_isr):

@@ -1,8 +1,8 @@
 """Decides when a slow broker is demoted, and when it returns (design section 4.6). This module does no I/O.
 
-Each broker names its slow peers in its Lease. A broker is a *suspect* if most of its live peers name it. Without such a
-broker, if two brokers name each other's network, the one with the higher id is a suspect. `strandline_cluster.transitions`
-has the effects of a demotion.
+Each broker names its slow peers in its Lease. A broker is a *suspect* if most of its live peers name it, or if it is the
+chosen end of a bad link. A cut stops writes, so slow suspects are ignored while there is an unreachable one.
+`strandline_cluster.transitions` has the effects of a demotion.
 
     state      event                                                          next state
     clear      one broker is the only suspect, and the cluster is stable      suspected
@@ -12,15 +12,15 @@ has the effects of a demotion.
     healing    it is a suspect again                                          demoted
     healing    the hold time passes                                           returned
     returned   the same broker is the only suspect in a stable cluster        suspected
-    healing,   an unreachable broker is the only suspect in a stable          suspected
-    returned   cluster
+    any        another, unreachable broker is the only suspect in a stable    suspected
+               cluster
     returned   `COOL_DOWN_MS` passes                                          clear
     demoted,   the broker stops, a rolling update begins, an older broker     clear
     healing    joins, or demotions are switched off
 
 The cluster is *stable* once all expected brokers, and at least three, have run for `STABLE_S` without draining, restarting
 or failing to renew their Leases, and without several being slow. The last broker of a slow zone to recover is thus not
-demoted. During a rolling update, only an unreachable broker is demoted.
+demoted. During a rolling update, or while a broker stays down or draining, only an unreachable broker is demoted.
 
 Only the beginning and the end of a demotion are stored. A new controller starts the other timers again, which only delays
 the next change.
@@ -29,7 +29,7 @@ the next change.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from strandline_cluster.cluster_settings import SLOW_BROKER_DEMOTION, setting_or_default
@@ -100,27 +100,22 @@ class Demoter:
         last = last_demotion(world.state)
         current = last if last is not None and not last.ended_at_ms else None
         brokers = _stable_brokers(world)
-        # One witness is enough to continue a demotion, if it is the only live peer.
-        suspects = find_suspects(world, _MIN_WITNESSES if current is None else 1)
+        suspects = find_suspects(world, _MIN_WITNESSES)
         are_several_slow = len(suspects) > 1 and _count_slow_brokers(world) > 1
         processes = [(broker.broker_id, broker.incarnation) for broker in brokers]
         stable_for_s = self._stable.observe((processes, are_several_slow), now)
 
-        is_healing = current is not None and current.broker_id not in suspects and not world.is_store_impaired
-        # A cut stops writes, so it does not wait for a broker that is healthy again.
+        cause = _remaining_cause(world, current, suspects)
+        is_healing = current is not None and cause is None and not world.is_store_impaired
         is_cut = SlowCause.UNREACHABLE in suspects.values()
-        may_demote = current is None or (is_healing and is_cut)
-        has_candidate = may_demote and bool(brokers) and len(suspects) == 1
-        candidate_id = min(suspects) if has_candidate else None
+        candidate_id = _choose_candidate(world, current, suspects, brokers)
         suspected_for_s = self._suspected.observe(candidate_id, now)
         healing_for_s = self._healing.observe(current if is_healing else None, now)
 
         if world.state is None or world.cluster is None or is_store_older(world.state, world.leases):
             return Step()
         if current is not None and candidate_id is None:
-            return _continue(
-                world, current, suspects.get(current.broker_id), healing_for_s if is_healing else None
-            )
+            return _continue(world, current, cause, healing_for_s if is_healing else None)
         if candidate_id is None or _would_block_update(world, suspects[candidate_id]):
             return Step()
         wait_s = max(
@@ -133,6 +128,32 @@ class Demoter:
         if current is not None:
             return _end(world, current, f"broker {candidate_id} is cut off and must be demoted instead")
         return _begin(world, last, world.live_by_id[candidate_id], suspects[candidate_id])
+
+
+def _remaining_cause(
+    world: World, current: Demotion | None, suspects: Mapping[int, SlowCause]
+) -> SlowCause | None:
+    """Return the fault that the demoted broker still has. One witness is enough, if it is the only live peer."""
+    if current is None:
+        return None
+    return suspects.get(current.broker_id) or find_suspects(world, 1).get(current.broker_id)
+
+
+def _choose_candidate(
+    world: World,
+    current: Demotion | None,
+    suspects: Mapping[int, SlowCause],
+    brokers: Collection[BrokerIdentity],
+) -> int | None:
+    """Return the broker to demote next, if any. `brokers` is the result of `_stable_brokers`."""
+    if not brokers:
+        return None
+    cut_ids = [broker_id for broker_id, cause in suspects.items() if cause is SlowCause.UNREACHABLE]
+    if len(cut_ids) == 1:
+        is_demoted = current is not None and current.broker_id in cut_ids
+        return None if is_demoted else cut_ids[0]
+    are_all_running = len(brokers) == len(_expected_ids(world))
+    return min(suspects) if current is None and are_all_running and len(suspects) == 1 else None
 
 
 def _obstacle(world: World) -> str | None:
@@ -152,15 +173,22 @@ def _would_block_update(world: World, cause: SlowCause) -> bool:
     return any(problem.reason is Reason.ROLLING_UPDATE and problem.has_begun for problem in world.outside)
 
 
+def _expected_ids(world: World) -> frozenset[int]:
+    return expected_brokers(
+        world.cluster.replicas if world.cluster is not None else 0, world.leases, world.state
+    )
+
+
 def _stable_brokers(world: World) -> tuple[BrokerIdentity, ...]:
-    """Return the expected brokers if a demotion could begin with them, and otherwise nothing."""
-    if world.cluster is None or world.is_store_impaired or world.has_late_broker or _obstacle(world):
+    """Return the expected brokers that run and are not draining, or nothing if no demotion could begin."""
+    # A broker that cannot renew its Lease might not learn of the new leaders.
+    if world.is_store_impaired or world.has_late_broker or world.disconnected or _obstacle(world):
         return ()
-    expected_ids = expected_brokers(world.cluster.replicas, world.leases, world.state)
+    expected_ids = _expected_ids(world)
     brokers = tuple(
         broker for broker in world.live if broker.broker_id in expected_ids and not broker.draining
     )
-    return brokers if len(brokers) >= max(len(expected_ids), _MIN_BROKERS) else ()
+    return brokers if len(brokers) >= _MIN_BROKERS else ()
 
 
 def find_suspects(world: World, min_witnesses: int) -> dict[int, SlowCause]:
@@ -168,7 +196,34 @@ def find_suspects(world: World, min_witnesses: int) -> dict[int, SlowCause]:
     reports = _confirmed_reports(world)
     if not reports:
         return {}
-    return _named_by_majority(world, reports, min_witnesses) or _ends_of_bad_links(reports)
+    cuts = _only_cuts(reports)
+    cut_off = _named_by_majority(world, cuts, min_witnesses)
+    # A broker that is cut off names all its peers, which proves nothing about them.
+    suspects = cut_off | _named_by_majority(world, _without(reports, cut_off), min_witnesses)
+    if SlowCause.UNREACHABLE in suspects.values():
+        return suspects
+    # A slow broker must not hide a cut between two others.
+    return suspects | _ends_of_bad_links(world, _without(cuts, suspects) if suspects else reports)
+
+
+def _only_cuts(reports: _Reports) -> _Reports:
+    return {
+        broker_id: {
+            witness_id: cause for witness_id, cause in witnesses.items() if cause is SlowCause.UNREACHABLE
+        }
+        for broker_id, witnesses in reports.items()
+    }
+
+
+def _without(reports: _Reports, excluded_ids: Collection[int]) -> _Reports:
+    """Return the reports that are neither by nor about these brokers."""
+    return {
+        broker_id: {
+            witness_id: cause for witness_id, cause in witnesses.items() if witness_id not in excluded_ids
+        }
+        for broker_id, witnesses in reports.items()
+        if broker_id not in excluded_ids
+    }
 
 
 def _count_slow_brokers(world: World) -> int:
@@ -219,14 +274,23 @@ def _live_peers(world: World) -> defaultdict[int, set[int]]:
     return peers
 
 
-def _ends_of_bad_links(reports: _Reports) -> dict[int, SlowCause]:
-    """Return the higher id of each two brokers that name each other's network. Either one's demotion avoids the link."""
-    suspects: dict[int, SlowCause] = {}
+def _ends_of_bad_links(world: World, reports: _Reports) -> dict[int, SlowCause]:
+    """Return one of each two brokers that name each other's network. Either one's demotion avoids the link.
+
+    The broker with more bad links is chosen, or else the demoted one, or else the one with the higher id.
+    """
+    links: dict[tuple[int, int], SlowCause] = {}
     for broker_id, witnesses in reports.items():
         for witness_id, cause in witnesses.items():
-            reverse_cause = reports.get(witness_id, {}).get(broker_id)
-            if broker_id > witness_id and cause in _LINK_CAUSES and reverse_cause in _LINK_CAUSES:
-                suspects[broker_id] = cause
+            if cause in _LINK_CAUSES and reports.get(witness_id, {}).get(broker_id) in _LINK_CAUSES:
+                links[broker_id, witness_id] = cause
+    link_counts = Counter(broker_id for broker_id, _ in links)
+    demoted = demoted_id(world.state, world.leases)
+    suspects: dict[int, SlowCause] = {}
+    for ends, cause in links.items():
+        chosen_id = max(ends, key=lambda end_id: (link_counts[end_id], end_id == demoted, end_id))
+        if suspects.get(chosen_id) is not SlowCause.UNREACHABLE:
+            suspects[chosen_id] = cause
     return suspects
 
 

@@ -21,14 +21,14 @@ DAY_S = 24 * 3600
 
 
 class Bench:
-    def __init__(self):
+    def __init__(self, brokers=3):
         self.demoter = demotion.Demoter()
         self.now = 0
-        self.cluster = Cluster.from_object(new_object(CLUSTER, "c", {"replicas": 3}, uid="u"))
+        self.cluster = Cluster.from_object(new_object(CLUSTER, "c", {"replicas": brokers}, uid="u"))
         self.state = ClusterState(cluster="c", has_annotations=True)
         self.leases = {
             number: BrokerLease(number, "first", 1, {}, state=BrokerPhase.RUNNING, format_version=FORMAT_9)
-            for number in range(3)
+            for number in range(brokers)
         }
         self.notices = []
 
@@ -44,6 +44,15 @@ class Bench:
         named = () if slow_id is None else (SlowPeer(slow_id, self.leases[slow_id].incarnation, cause),)
         for number in self.leases:
             self.change(number, slow_peers=() if number == slow_id else named)
+
+    def cut_links(self, broker_id, *peer_ids):
+        """Let both ends of each link name each other as unreachable, and keep their other reports."""
+        for peer_id in peer_ids:
+            for witness_id, named_id in ((broker_id, peer_id), (peer_id, broker_id)):
+                others = [peer for peer in self.leases[witness_id].slow_peers if peer.broker_id != named_id]
+                self.change(
+                    witness_id, slow_peers=(*others, SlowPeer(named_id, "first", SlowCause.UNREACHABLE))
+                )
 
     def run(self, seconds, dead_id=None, **observations):
         live = tuple(
@@ -188,3 +197,59 @@ def test_a_broker_counts_as_unreachable_only_during_the_cut(bench):
         bench.report(None)
         assert bench.run(10) == 2
         assert last_demotion(bench.state).cause is SlowCause.NETWORK
+
+
+@pytest.fixture
+def six(monkeypatch):
+    """Six brokers that all share partitions."""
+
+    def all_others(world):
+        return {broker_id: world.live_by_id.keys() - {broker_id} for broker_id in world.live_by_id}
+
+    monkeypatch.setattr(demotion, "_live_peers", all_others)
+    return Bench(6)
+
+
+@pytest.mark.parametrize("peer_ids", [(1,), (0, 1, 3, 4, 5)])
+def test_a_cut_broker_replaces_a_slow_one_for_as_long_as_the_cut_lasts(six, peer_ids):
+    six.report(0)
+    assert six.run(30) == 0
+    six.cut_links(2, *peer_ids)
+    assert six.run(900) == 2
+    assert six.notices == ["BrokerDemoted", "DemotionEnded", "BrokerDemoted"]
+
+
+def test_a_slow_broker_does_not_hide_that_a_link_is_still_cut(six):
+    six.cut_links(2, 1)
+    assert six.run(30) == 2
+    six.report(0)
+    six.cut_links(2, 1)
+    assert six.run(120) == 2
+
+
+def test_the_common_end_of_several_cut_links_is_demoted(six):
+    six.cut_links(0, 1, 2)
+    assert six.run(30) == 0
+
+
+@pytest.mark.parametrize("slow_id", [0, None])
+def test_a_cut_link_of_the_demoted_broker_demotes_no_other(six, slow_id):
+    six.report(0)
+    assert six.run(30) == 0
+    six.report(slow_id)
+    six.cut_links(0, 2)
+    assert six.run(120) == 0
+
+
+def test_only_a_cut_broker_is_demoted_while_another_has_a_full_disk(six):
+    six.change(5, writable=False)
+    six.report(2)
+    assert six.run(60) is None
+    six.cut_links(2, 0, 1, 3, 4)
+    assert six.run(30) == 2
+
+
+def test_no_cut_broker_is_demoted_while_another_could_not_learn_of_new_leaders(six):
+    six.cut_links(2, 1)
+    assert six.run(60, dead_id=5, disconnected=(six.leases[5].identity,)) is None
+    assert six.run(30, dead_id=5) == 2
