@@ -23,6 +23,7 @@ from typing import Protocol, TypeAlias
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.progress import ID_SUFFIX_LENGTH
 from strandline_broker.group.rebalances import MAX_TEXT_LENGTH, Cause, Trigger
 from strandline_broker.group.records import OffsetKey, OffsetValue
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
@@ -151,11 +152,13 @@ class Outbox:
         self.assigned_group_id = group_id
 
     def note_trigger(
-        self, group_id: str, cause: Cause, client: Client, client_reason: str | None = None
+        self, group_id: str, cause: Cause, member_id: str, client: Client, client_reason: str | None = None
     ) -> None:
         """Report a change of a member that makes its group rebalance."""
         client_id, reason = client.client_id[:MAX_TEXT_LENGTH], (client_reason or "")[:MAX_TEXT_LENGTH]
-        self.triggers.append((group_id, Trigger(cause, client_id, client.client_host, reason)))
+        suffix = member_id[-ID_SUFFIX_LENGTH:]
+        trigger = Trigger(cause, client_id, client.client_host, reason, member_id_suffix=suffix)
+        self.triggers.append((group_id, trigger))
 
     def note(self, sentence: str) -> None:
         """Add a log message. Pass any text from clients through `errors.quoted` first."""

@@ -16,7 +16,7 @@ READING_INTERVAL_MS: Final = 5_000
 """The shortest time between two readings."""
 _WINDOW_MS: Final = 60_000
 """Rates are measured over one to two times this period, once the tracker is old enough."""
-_ID_SUFFIX_LENGTH: Final = 36
+ID_SUFFIX_LENGTH: Final = 36
 _BACKLOG_READINGS: Final = 3
 """A record belongs to a backlog if it already existed this many readings before its commit."""
 
@@ -137,7 +137,7 @@ class PartitionTracker:
         start, last = self._window_start, self._totals
         backlog_commit_ms = self._backlog_commit_ms
         return PartitionActivity(
-            member_id_suffix=self.reading.member_id[-_ID_SUFFIX_LENGTH:],
+            member_id_suffix=self.reading.member_id[-ID_SUFFIX_LENGTH:],
             offset=self.reading.offset,
             window_ms=last.time_ms - start.time_ms,
             consumed=last.consumed - start.consumed,

@@ -45,6 +45,8 @@ class Trigger(NamedTuple):
     client_reason: str = ""
     """The client's own explanation (KIP-800), if it sent one."""
     age_ms: int = 0
+    member_id_suffix: str = ""
+    """The end of the member's id, which distinguishes members with the same client id and host."""
 
 
 @dataclass(slots=True)

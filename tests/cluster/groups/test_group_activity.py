@@ -4,7 +4,7 @@ import asyncio
 import struct
 
 import pytest
-from tests.harness.group_requests import ask, committed, coordinator
+from tests.harness.group_requests import ConsumerMember, ask, committed, coordinator
 from tests.harness.group_shop import INDEXES, with_shop
 from tests.harness.in_process import run
 from tests.harness.replica.transactional import end, write
@@ -16,6 +16,8 @@ from strandline_broker.monitoring.group_lag import GroupLags
 from strandline_broker.monitoring.group_losses import expired_in_share_groups
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.diagnosis import Activity, Kind, diagnose
+from strandline_cli.client.admin.groups import Group
 from strandline_cluster.formats import FORMAT_8
 from strandline_cluster.group_config import ACTIVITY_KEY, COUNTED_FROM_KEY, EMPTY_OFFSETS_KEY
 
@@ -143,6 +145,25 @@ def test_records_wait_but_a_trailing_marker_does_not(play):
         await shop.leave()
         counts = (await coordinator(shop.three)).groups.activity.rebalances.counts()
         assert counts == {("g", "joined"): 1, ("g", "left"): 1}
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("restarted", "is_loop"), [((0, 1, 2, 3), False), ((0, 0, 0), True)])
+def test_a_rolling_restart_with_one_client_id_and_host_is_no_loop(play, restarted, is_loop):
+    async def scenario(shop):
+        client = await shop.connect()
+        members = [ConsumerMember(f"old-{number}") for number in range(4)]
+        for member in members:
+            await member.beat(client)
+        for number, position in enumerate(restarted):
+            members[position].epoch = -1
+            await members[position].send(client)
+            members[position] = ConsumerMember(f"new-{number}")
+            await members[position].beat(client)
+        triggers = (await activity(client)).triggers
+        diagnosis = diagnose(Group("g", "consumer", "stable", 0, "", []), [], Activity(triggers=triggers))
+        assert [finding.kind for finding in diagnosis.findings] == [Kind.REPEATED_REBALANCES] * is_loop
 
     play(scenario)
 

@@ -187,7 +187,7 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
     group.update(member, request.protocols, (request.rebalance_timeout_ms, request.session_timeout_ms))
     group.park_join(member, Waiter(ticket, request.api_version), out)
     if group.state is not GroupState.PREPARING_REBALANCE:
-        out.note_trigger(group.group_id, Cause.REJOINED, member, request.reason)
+        out.note_trigger(group.group_id, Cause.REJOINED, member.member_id, member, request.reason)
     rebalance_or_complete(group, reason, out)
 
 
@@ -226,7 +226,7 @@ def _add_member(
     # A new member sends no heartbeats yet, and a lost connection goes unnoticed while its request is parked. This timeout
     # keeps clients that give up and retry from filling the group with abandoned members.
     out.arm(session_key(group, member_id), out.config.new_member_join_timeout_ms)
-    out.note_trigger(group.group_id, Cause.JOINED, member, request.reason)
+    out.note_trigger(group.group_id, Cause.JOINED, member.member_id, member, request.reason)
     reason = quoted(request.reason or "none")
     rebalance_or_complete(group, f"new member {quoted(member_id)}; client reason: {reason}", out)
 
@@ -281,7 +281,7 @@ def rejoin_static(
     else:
         # Either the group is stable and the member's new metadata changes the selected protocol. Or the group is in the
         # sync phase, in which the leader assigns partitions to the old member id, so the new id would get none.
-        out.note_trigger(group.group_id, Cause.REJOINED, member, request.reason)
+        out.note_trigger(group.group_id, Cause.REJOINED, member.member_id, member, request.reason)
         prepare_rebalance(group, reason, out)
 
 
@@ -401,7 +401,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
     missing = [member for member in group.members.values() if member.awaiting_join is None]
     for member in missing:
         if member.group_instance_id is None:
-            out.note_trigger(group.group_id, Cause.REBALANCE_TIMEOUT, member)
+            out.note_trigger(group.group_id, Cause.REBALANCE_TIMEOUT, member.member_id, member)
             remove_member(group, member.member_id, out)
             out.note(
                 f"group {quoted(group.group_id)}: member {quoted(member.member_id)} did not rejoin in time"
@@ -612,7 +612,7 @@ def _note_departure(
 ) -> None:
     """Report why a member is about to be removed. A pending member causes no rebalance, and is ignored."""
     if member_id in group.members:
-        out.note_trigger(group.group_id, cause, group.members[member_id], client_reason)
+        out.note_trigger(group.group_id, cause, member_id, group.members[member_id], client_reason)
 
 
 def session_key(group: ClassicGroup, member_id: str) -> TimerKey:

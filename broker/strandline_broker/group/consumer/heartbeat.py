@@ -267,6 +267,6 @@ def _leave(
         departed = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
         group.write(Part.CURRENT, member_id, departed, out)
         # The other members notice nothing, but this is also how a static member leaves after `max.poll.interval.ms`.
-        out.note_trigger(group.group_id, Cause.LEFT, group.members[member_id])
+        out.note_trigger(group.group_id, Cause.LEFT, member_id, group.members[member_id])
         out.cancel((membership.REVOKE, group.group_id, member_id))
     return consumer_heartbeat(member_id, request.member_epoch, 0, None)

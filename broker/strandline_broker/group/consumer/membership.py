@@ -118,7 +118,7 @@ def replace_static_member(group: ConsumerGroup, old_id: str, new_id: str, out: O
     assignment = group.targets.get(old_id, {})
     _write_removal(group, old_id, out)
     stop_timers(group, [old_id], out)
-    out.note_trigger(group.group_id, Cause.JOINED, member)
+    out.note_trigger(group.group_id, Cause.JOINED, new_id, member)
     group.write(Part.MEMBER, new_id, member, out)
     group.write(Part.TARGET, new_id, assignment, out)
     group.write(Part.CURRENT, new_id, current._replace(epoch=JOIN_EPOCH, previous_epoch=JOIN_EPOCH), out)
@@ -133,9 +133,9 @@ def update_member(group: ConsumerGroup, member_id: str, member: Member, out: Out
         out.note(
             f"group {quoted(group.group_id)}: member {quoted(member_id)} joins from {member.client_host}"
         )
-        out.note_trigger(group.group_id, Cause.JOINED, member)
+        out.note_trigger(group.group_id, Cause.JOINED, member_id, member)
     elif (member.topic_names, member.pattern) != (previous.topic_names, previous.pattern):
-        out.note_trigger(group.group_id, Cause.REJOINED, member)
+        out.note_trigger(group.group_id, Cause.REJOINED, member_id, member)
 
 
 def reconcile(
@@ -174,7 +174,7 @@ def remove_members(
     """
     out.note(f"group {quoted(group.group_id)}: removing member {quoted_all(member_ids)}, because {reason}")
     for member_id in member_ids:
-        out.note_trigger(group.group_id, cause, group.members[member_id])
+        out.note_trigger(group.group_id, cause, member_id, group.members[member_id])
     if migration.may_downgrade(group, member_ids, out):
         stop_timers(group, list(group.members), out)
         migration.downgrade(groups, group, member_ids, out, rebalance=True)

@@ -374,22 +374,31 @@ def _repeats_by_client(triggers: Sequence[Trigger]) -> dict[tuple[str, str], lis
     """Return, by client id and host, the departures after which the client returned, and its repeated rejoins.
 
     Cooperative members rejoin once after every change of the group, so a rejoin counts only if it follows another.
+
+    Members behind a proxy can share a client id and a host, and a rolling restart replaces each of them once. After a
+    client's first departure, only the departures of members that have joined since then count.
     """
     repeats = defaultdict(list)
     departures: dict[tuple[str, str], Trigger] = {}
-    rejoined: set[tuple[str, str]] = set()
+    replacement_ids: dict[tuple[str, str], set[str]] = {}
+    rejoined: set[tuple[tuple[str, str], str]] = set()
     for trigger in triggers:
-        client = trigger.client_id, trigger.host
+        client, member_id = (trigger.client_id, trigger.host), trigger.member_id_suffix
         if trigger.cause == Cause.REJOINED:
-            if client in rejoined:
+            if (client, member_id) in rejoined:
                 repeats[client].append(trigger)
-            rejoined.add(client)
+            rejoined.add((client, member_id))
             continue
         rejoined.clear()
+        has_departed = client in replacement_ids
         if trigger.cause in _LOOP_TEXTS:
-            departures[client] = trigger
-        elif client in departures:
-            repeats[client].append(departures.pop(client))
+            if not has_departed or member_id in replacement_ids[client]:
+                departures[client] = trigger
+            replacement_ids.setdefault(client, set())
+        elif has_departed:
+            replacement_ids[client].add(member_id)
+            if client in departures:
+                repeats[client].append(departures.pop(client))
     return repeats
 
 

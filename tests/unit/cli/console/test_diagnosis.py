@@ -122,6 +122,9 @@ def test_ambiguous_progress_is_unknown(offsets):
         ("a:session_timeout a:joined " * 3, 0, True),
         ("a:rejoined " * 4, 0, True),
         ("a:left a:joined " * 3, 600, False),
+        ("a1:rejoined a2:rejoined a3:rejoined a4:rejoined", 0, False),
+        ("a5:joined a1:left a6:joined a2:left a7:joined a3:left a8:joined a4:left", 0, False),
+        ("".join(f"a{number + 1}:joined a{number}:session_timeout " for number in range(5)), 0, True),
         ("a:left " * 5 + "a:joined " * 5, 0, False),
         ("".join(f"{host}:left z:rejoined {host}:joined z:rejoined " for host in "abcde"), 0, False),
     ],
@@ -129,8 +132,9 @@ def test_ambiguous_progress_is_unknown(offsets):
 def test_only_a_client_that_keeps_returning_is_a_loop(events, quiet_s, is_loop):
     triggers = []
     for number, event in enumerate(reversed(events.split())):
-        host, cause = event.split(":")
-        triggers.insert(0, Trigger(cause, "app", host, age_ms=1000 * (quiet_s + 10 * number)))
+        member, cause = event.split(":")
+        age_ms = 1000 * (quiet_s + 10 * number)
+        triggers.insert(0, Trigger(cause, "app", host=member[0], age_ms=age_ms, member_id_suffix=member))
     diagnosis = history(("a", backlog(20)), seconds=0, triggers=triggers)[-1]
     assert causes(diagnosis) == [(Kind.REPEATED_REBALANCES, None)] * is_loop
 
