@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.tiering.merging.salvage import possible_sources
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import ClaimName, SegmentName
 from strandline_tiered.formats.manifest import Entry, PageRef
@@ -70,6 +71,14 @@ class _Unusable(NamedTuple):
     part: Part
     problem: str
     """See `Damage.problem`."""
+
+
+def _entries_of(manifest: Manifest, pages: dict[Name, tuple[Entry, ...]]) -> list[Entry]:
+    """Return the entries of a manifest and of its readable pages, in order."""
+    entries: list[Entry] = []
+    for part in manifest.parts:
+        entries += (part,) if isinstance(part, Entry) else pages.get(part.name, ())
+    return entries
 
 
 class BucketScrub:
@@ -170,6 +179,9 @@ class BucketScrub:
         # The protocol knows only the manifest's own parts, so it must be told which objects the pages reference.
         paged = frozenset(readable).union(entry.name for entries in readable.values() for entry in entries)
         names = self._without_possible_copies(listed.names, unusable) if is_intact else ()
+        if not manifest.compacted:
+            sources = await possible_sources(archiver, names, _entries_of(manifest, readable))
+            names = tuple(name for name in names if name not in sources)
         return Listed(listed.effect, names, paged)
 
     def _without_possible_copies(

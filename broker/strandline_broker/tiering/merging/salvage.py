@@ -9,12 +9,16 @@ of a merge. The merged object, the *source*, is then the only copy of their reco
 
 The leader stores a copy of the needed records under a new name, instead of listing the source itself. A deletion of the
 source that is still in flight then does no harm, and no two entries name the same object.
+
+The deletion of the inputs may be in flight too, so `possible_sources` keeps a scrub from deleting a source beforehand.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
+from bisect import bisect_left
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -22,18 +26,67 @@ from strandline_broker.tiering.merging.joining import MergedObject
 from strandline_broker.tiering.merging.runs import MAX_RUN_BYTES
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import epoch_at
+from strandline_tiered.formats.keys import SegmentName
 from strandline_tiered.formats.manifest import Entry, PageRef
 from strandline_tiered.protocol.rebuild import entries_from_footers, list_segments
-from strandline_tiered.stores.object_store import NoSuchObject
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Sequence
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
     from strandline_broker.tiering.merging.joining import MergeInput
     from strandline_broker.tiering.merging.transfers import MergeTransfers
     from strandline_tiered.formats.keys import Name
     from strandline_tiered.formats.manifest import Manifest, Part
+
+logger = logging.getLogger(__name__)
+
+
+async def possible_sources(
+    archiver: ArchiverInterface, listed: Collection[Name], entries: Sequence[Entry]
+) -> set[SegmentName]:
+    """Return the unreferenced objects among `listed` that an earlier leader may have merged from some of `entries`.
+
+    `entries` are those of a manifest and its pages, in order. The bucket does not show whether that leader has requested
+    their deletion, so its merged object must stay until the manifest no longer lists them.
+    """
+    referenced = {entry.name for entry in entries}
+    candidates = {
+        name
+        for name in listed
+        if isinstance(name, SegmentName)
+        and name not in referenced
+        and name.leader_epoch < archiver.leader_epoch
+        and not archiver.precedes_takeover(name.leader_epoch)
+    }
+    if not candidates or not entries:
+        return set()
+    store, keys = archiver.uploader.store, archiver.keys
+    try:
+        unreferenced = await list_segments(store, keys, referenced)
+        sizes = {name: size for name, size in unreferenced.items() if name in candidates}
+        objects = await entries_from_footers(store, keys, sizes)
+    except ObjectStoreError as error:
+        logger.warning(
+            "%r: the scrub keeps unreferenced objects that it cannot read: %s", archiver.partition, error
+        )
+        return candidates
+    return {source.name for source in objects if _may_be_merged_from(source, entries)}
+
+
+def _may_be_merged_from(source: Entry, entries: Sequence[Entry]) -> bool:
+    """Return whether an object has all records of one of `entries` and more, and is not older than that entry."""
+    if source.log_bytes > MAX_RUN_BYTES:
+        return False
+    first = bisect_left(entries, source.start_offset, key=lambda entry: entry.start_offset)
+    for entry in itertools.islice(entries, first, None):
+        if entry.end_offset > source.end_offset:
+            break
+        has_same_records = (entry.start_offset, entry.end_offset) == (source.start_offset, source.end_offset)
+        if entry.name.leader_epoch <= source.name.leader_epoch and not has_same_records:
+            return True
+    return False
 
 
 class Salvage:

@@ -16,11 +16,13 @@ from tests.harness.replica.transactional import end, write
 
 from strandline_broker.log.retention import delete_oldest
 from strandline_broker.tiering import archiver
+from strandline_broker.tiering.merging import salvage
 from strandline_tiered.formats.epochs import history_of
 from strandline_tiered.formats.keys import ManifestName, SegmentName
 from strandline_tiered.formats.manifest_format import encode_manifest
 from strandline_tiered.protocol.messages import PageNeeded
 from strandline_tiered.protocol.point_pins import Pins
+from strandline_tiered.stores.object_store import Unavailable
 
 
 @pytest.fixture
@@ -78,6 +80,63 @@ def test_the_records_return_without_a_report_of_a_loss(caplog):
 
     run(scenario)
     assert "are lost" not in caplog.text
+
+
+async def with_deletions_in_flight(world):
+    """Return a leader whose manifest lists the inputs of a merge, and the keys whose deletion has yet to arrive."""
+    quiet = Quiet(world)
+    await quiet.upload(20)
+    older, before = quiet.manifest, dict(world.bucket.objects)
+    await quiet.merge()
+    world.may_merge = False
+    in_flight = [key for key in before if key not in world.bucket.objects and "/manifests/" not in key]
+    world.bucket.objects.update({key: before[key] for key in in_flight})
+    await go_back_to(quiet, older, 20)
+    await scrub(quiet)
+    return quiet, in_flight
+
+
+@pytest.mark.parametrize("log_start", [0, 5, 18])
+@pytest.mark.parametrize("has_pages", [False, True])
+def test_the_source_outlasts_late_deletions_of_all_its_inputs(request, has_pages, log_start):
+    if has_pages:
+        request.getfixturevalue("small_pages")
+
+    async def scenario(world):
+        quiet, in_flight = await with_deletions_in_flight(world)
+        quiet.tier.request_log_start(log_start)
+        await quiet.settle()
+        await quiet.reelect()
+        await scrub(quiet)
+        await world.bucket.delete(in_flight)
+        await assert_healed(quiet, range(log_start, 20))
+
+    run(scenario)
+
+
+def test_the_source_is_deleted_once_its_inputs_are_merged_again():
+    async def scenario(world):
+        quiet, _ = await with_deletions_in_flight(world)
+        assert len(world.names(SegmentName)) == 21
+        await quiet.merge()
+        await assert_healed(quiet, range(20))
+
+    run(scenario)
+
+
+def test_an_unreadable_source_is_kept_and_stops_no_merge(monkeypatch):
+    async def fail(*_):
+        raise Unavailable("the object is archived")
+
+    async def scenario(world):
+        quiet, _ = await with_deletions_in_flight(world)
+        monkeypatch.setattr(salvage, "entries_from_footers", fail)
+        await quiet.reelect()
+        await quiet.merge()
+        assert quiet.ranges == [(0, 19), (19, 20)]
+        assert len(world.names(SegmentName)) == 3
+
+    run(scenario)
 
 
 def test_the_source_stays_while_a_restore_point_may_need_it():
