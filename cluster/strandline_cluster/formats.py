@@ -18,7 +18,7 @@ FORMAT_7: Final = 7
 FORMAT_8: Final = 8
 """The retention grace period, declared group configs, counts of skipped records, and the write-back of lost slices."""
 FORMAT_9: Final = 9
-"""The journal on the brokers' volumes."""
+"""The journal, merged objects, join offsets, and the demotion of slow brokers."""
 
 FORMAT_VERSION: Final = FORMAT_9
 """The version that this broker announces."""
