@@ -275,6 +275,20 @@ class DiskHealthWatch:
         write_trial(self._disk, TRIAL_FILE)
 
 
+def release_reserve_for_start(disk: Disk, wanted_bytes: int) -> None:
+    """Halve the reserve file if fewer than `wanted_bytes` are free. Blocks. Raises OSError.
+
+    A start writes small files, and only a running broker can delete records. The other half stays for that deletion, or
+    for the next start.
+    """
+    free_bytes = disk.free_bytes()
+    if free_bytes >= wanted_bytes or not disk.exists(RESERVE_FILE):
+        return
+    logger.warning("only %d bytes are free; releasing half of %s", free_bytes, RESERVE_FILE)
+    with closing(disk.open(RESERVE_FILE)) as file:
+        file.truncate(file.size() // 2)
+
+
 def write_trial(disk: Disk, name: str) -> None:
     """Write, sync and delete a small file. Blocks. Raises OSError."""
     file = disk.open(name, create=True)

@@ -28,6 +28,7 @@ import asyncio
 import contextlib
 import json
 import logging
+from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -44,6 +45,7 @@ from strandline_broker.rollback.empty_volume import wait_for_cluster_id
 from strandline_broker.rollback.reads import read_lease
 from strandline_broker.rollback.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
+from strandline_broker.server.disk_health import release_reserve_for_start
 from strandline_broker.server.inodes import free_inodes_for_start
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import MALFORMED
@@ -74,6 +76,8 @@ STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
 _LEASE_TIMEOUT_S = 1.0
 """How long a start waits for the broker's Lease, which can show that the volume is an older copy."""
+_START_BYTES = 1 << 16
+"""Room for the small files that a start writes, apart from the state file."""
 _APPENDED_MIN_BYTES = 1 << 16
 """The changes appended to the state file may reach this size before a rewrite, however small its snapshot is."""
 
@@ -138,7 +142,7 @@ class Volume:
         )
         identity, _ = cast("tuple[Identity, bool]", await blocking(open_identity))
         await _check_bucket(identity, config)
-        await blocking(partial(free_inodes_for_start, disk))
+        await blocking(partial(_make_room_for_start, disk))
         if await _is_older_copy(identity, store, config.cluster_name):
             identity = cast("Identity", await blocking(partial(_disown_history, disk, identity, rng)))
         resumable = cast(
@@ -272,6 +276,16 @@ class Volume:
             self._appended_bytes = 0
         mark = {"incarnation": self.incarnation, "generation": self.identity.generation}
         self._disk.write_atomic(CLEAN_STOP_FILE, with_checksum(orjson.dumps(mark)))
+
+
+def _make_room_for_start(disk: Disk) -> None:
+    """Free inodes and bytes if the volume has too few for the files that a start writes. Blocks. Raises DiskError."""
+    free_inodes_for_start(disk)
+    state_bytes = 0
+    # A new volume has no state file, and `load_view` reports any other error.
+    with suppress(OSError), closing(disk.open(STATE_FILE)) as file:
+        state_bytes = file.size()
+    release_reserve_for_start(disk, _START_BYTES + state_bytes)
 
 
 def _configured_bucket(config: BrokerConfig) -> BucketLocation | None:
