@@ -1296,6 +1296,10 @@ class Partition:
                 del self._delete_records_waiters[moved]
             self.check_leader()
 
+    def has_waiting_deletion(self) -> bool:
+        """Return whether a DeleteRecords request waits for the low watermark."""
+        return bool(self._delete_records_waiters)
+
     def low_watermark(self) -> int:
         """Return the lowest log start offset in the ISR, or -1 on a follower or until all members have reported."""
         leadership = self.leadership

@@ -76,6 +76,25 @@ def test_a_flush_does_not_wait_for_the_turns_of_a_running_point(tmp_path, monkey
     run(test())
 
 
+def test_delete_records_does_not_wait_for_its_turn_but_retention_does(tmp_path, monkeypatch):
+    monkeypatch.setattr(cuts.PartitionCuts, "_roll_delays_s", lambda self, _: dict.fromkeys(self._frozen, 40))
+
+    async def test():
+        async with source(tmp_path) as cluster:
+            await write_to_all(cluster, 2)
+            deleted = (await leader_of(cluster.three, "t", 0)).partition("t", 0)
+            expired = (await leader_of(cluster.three, "t", 1)).partition("t", 1)
+            taking = asyncio.ensure_future(cluster.take_point())
+            await asyncio.sleep(5)
+            expired.request_log_start(1)
+            async with asyncio.timeout(5):
+                assert await deleted.delete_records(1) == 1
+            assert len(expired.log.segments) == 1
+            assert not (await taking).uncovered
+
+    run(test())
+
+
 def test_a_transaction_that_a_late_roll_includes_gets_the_whole_wait(tmp_path, monkeypatch):
     monkeypatch.setattr(cuts, "ROLLS_PER_S", 1)
     monkeypatch.setattr(cuts, "MAX_BLOCKED_S", 1.0)

@@ -101,7 +101,9 @@ class PartitionCuts:
             for key, archiver in list(self._frozen.items()):
                 now = self._clock.monotonic()
                 turn_at = began + delays_s.get(key, 0.0)
-                problem = self._advance(key, archiver, may_roll=now >= turn_at)
+                # DeleteRecords waits for the end of the freeze, and could time out before the log's turn.
+                may_roll = now >= turn_at or archiver.partition.has_waiting_deletion()
+                problem = self._advance(key, archiver, may_roll=may_roll)
                 if problem and now > turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
                     self._leave_uncovered(key, problem)
                 elif key in self._frozen and now > turn_at + max(interval_s, MIN_UPLOAD_LIMIT_S):
