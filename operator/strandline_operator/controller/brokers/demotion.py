@@ -200,10 +200,10 @@ def find_suspects(world: World, min_witnesses: int) -> dict[int, SlowCause]:
     cut_off = _named_by_majority(world, cuts, min_witnesses)
     # A broker that is cut off names all its peers, which proves nothing about them.
     suspects = cut_off | _named_by_majority(world, _without(reports, cut_off), min_witnesses)
-    if SlowCause.UNREACHABLE in suspects.values():
+    if cut_off:
         return suspects
-    # A slow broker must not hide a cut between two others.
-    return suspects | _ends_of_bad_links(world, _without(cuts, suspects) if suspects else reports)
+    # A slow broker must not hide a cut link.
+    return suspects | _ends_of_bad_links(world, cuts if suspects else reports, slow_ids=suspects)
 
 
 def _only_cuts(reports: _Reports) -> _Reports:
@@ -228,8 +228,9 @@ def _without(reports: _Reports, excluded_ids: Collection[int]) -> _Reports:
 
 def _count_slow_brokers(world: World) -> int:
     """Count the reachable brokers that most of their peers name. These reports outlast the fault by `STABLE_S`."""
-    causes = _named_by_majority(world, _confirmed_reports(world), _MIN_WITNESSES).values()
-    return sum(cause is not SlowCause.UNREACHABLE for cause in causes)
+    reports = _confirmed_reports(world)
+    cut_off = _named_by_majority(world, _only_cuts(reports), _MIN_WITNESSES)
+    return len(_named_by_majority(world, reports, _MIN_WITNESSES).keys() - cut_off.keys())
 
 
 def _named_by_majority(world: World, reports: _Reports, min_witnesses: int) -> dict[int, SlowCause]:
@@ -238,6 +239,8 @@ def _named_by_majority(world: World, reports: _Reports, min_witnesses: int) -> d
     for broker_id, witnesses in reports.items():
         if len(witnesses) >= min_witnesses and 2 * len(witnesses) > len(peers[broker_id]):
             causes = Counter(witnesses.values())
+            if len(causes) > 1:
+                del causes[SlowCause.UNREACHABLE]  # `find_suspects` counts the cuts separately.
             suspects[broker_id] = max(sorted(causes), key=causes.__getitem__)
     return suspects
 
@@ -274,10 +277,10 @@ def _live_peers(world: World) -> defaultdict[int, set[int]]:
     return peers
 
 
-def _ends_of_bad_links(world: World, reports: _Reports) -> dict[int, SlowCause]:
+def _ends_of_bad_links(world: World, reports: _Reports, slow_ids: Collection[int]) -> dict[int, SlowCause]:
     """Return one of each two brokers that name each other's network. Either one's demotion avoids the link.
 
-    The broker with more bad links is chosen, or else the demoted one, or else the one with the higher id.
+    The order of preference is: more bad links, already demoted, slow or draining, the higher id.
     """
     links: dict[tuple[int, int], SlowCause] = {}
     for broker_id, witnesses in reports.items():
@@ -286,9 +289,14 @@ def _ends_of_bad_links(world: World, reports: _Reports) -> dict[int, SlowCause]:
                 links[broker_id, witness_id] = cause
     link_counts = Counter(broker_id for broker_id, _ in links)
     demoted = demoted_id(world.state, world.leases)
+
+    def preference(end_id: int) -> tuple[int, bool, bool, int]:
+        is_impaired = end_id in slow_ids or world.live_by_id[end_id].draining
+        return link_counts[end_id], end_id == demoted, is_impaired, end_id
+
     suspects: dict[int, SlowCause] = {}
     for ends, cause in links.items():
-        chosen_id = max(ends, key=lambda end_id: (link_counts[end_id], end_id == demoted, end_id))
+        chosen_id = max(ends, key=preference)
         if suspects.get(chosen_id) is not SlowCause.UNREACHABLE:
             suspects[chosen_id] = cause
     return suspects
@@ -371,5 +379,14 @@ def _describe(demotion: Demotion) -> str:
 def demotion_problems(world: World) -> Iterator[Problem]:
     """Yield the Cluster's problem while a broker is demoted."""
     demotion = last_demotion(world.state)
-    if demotion is not None and demoted_id(world.state, world.leases) is not None:
+    if demotion is None or demoted_id(world.state, world.leases) is None:
+        return
+    if any(demotion.applies_to(broker) for broker in (*world.live, *world.disconnected)):
         yield Problem(Reason.BROKER_DEMOTED, f"{_describe(demotion)}. {Reason.BROKER_DEMOTED.advice}")
+    else:
+        # The demotion stays, because a frozen process may resume with the same fault.
+        yield Problem(
+            Reason.BROKER_DEMOTED,
+            f"broker {demotion.broker_id} was demoted and is down now. Check its pod, its node and its volume. "
+            "A restart ends the demotion.",
+        )

@@ -31,6 +31,7 @@ class Bench:
             for number in range(brokers)
         }
         self.notices = []
+        self.messages = []
 
     @property
     def demoted(self):
@@ -69,6 +70,7 @@ class Bench:
                 leases=self.leases,
                 **observations,
             )
+            self.messages = [problem.message for problem in demotion.demotion_problems(world)]
             write = self.demoter.step(world, self.now).write
             if write is not None:
                 assert [value or "" for _, value in write.tests] == [self.state.demotion]
@@ -121,6 +123,15 @@ def test_a_dead_broker_does_not_count_as_recovered(bench):
     assert bench.run(30) == 2
     assert bench.run(80, dead_id=2) is None
     assert not last_demotion(bench.state).has_recovered
+
+
+def test_the_condition_does_not_promise_that_a_dead_broker_returns(bench):
+    assert bench.run(60) == 2
+    assert bench.run(10, dead_id=2) == 2
+    assert "is down" in bench.messages[0]
+    assert "drain" not in bench.messages[0]
+    bench.run(10, dead_id=2, disconnected=(bench.leases[2].identity,))
+    assert "it returns after" in bench.messages[0]
 
 
 def test_a_restart_ends_the_demotion_without_raising_the_hold_time(bench):
@@ -225,6 +236,32 @@ def test_a_slow_broker_does_not_hide_that_a_link_is_still_cut(six):
     six.report(0)
     six.cut_links(2, 1)
     assert six.run(120) == 2
+
+
+@pytest.mark.usefixtures("six")
+@pytest.mark.parametrize("brokers", [3, 6])
+@pytest.mark.parametrize("cause", [SlowCause.VOLUME, SlowCause.EVENT_LOOP])
+def test_a_cut_link_keeps_its_demotion_while_slowness_follows_the_load(brokers, cause):
+    bench = Bench(brokers)
+    bench.cut_links(2, 1)
+    assert bench.run(30) == 2
+    for _ in range(6):
+        bench.report(2 if bench.demoted == 1 else 1, cause)
+        bench.cut_links(2, 1)
+        bench.run(30)
+    assert bench.notices == ["BrokerDemoted"]
+
+
+def test_the_slow_end_of_a_cut_link_is_demoted_although_a_broker_is_down(six):
+    six.report(1)
+    six.cut_links(2, 1)
+    assert six.run(30, dead_id=5) == 1
+
+
+def test_a_cut_link_to_a_full_broker_does_not_demote_the_healthy_end(six):
+    six.change(1, writable=False)
+    six.cut_links(2, 1)
+    assert six.run(30) == 1
 
 
 def test_the_common_end_of_several_cut_links_is_demoted(six):
