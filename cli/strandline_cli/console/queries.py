@@ -12,6 +12,7 @@ estimate.
 from __future__ import annotations
 
 import contextlib
+import gc
 import threading
 import time
 from collections import deque
@@ -25,6 +26,7 @@ from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.activity import require_coordinator
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.diagnosis import diagnose
+from strandline_cli.client.admin.group_descriptions import has_stalled_clients, is_stalled
 from strandline_cli.client.admin.groups import SHARE
 from strandline_cli.client.admin.headroom import read_headroom
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
@@ -72,7 +74,7 @@ class Queries:
         self._target = target
         self._admin: AdminClient | None = None
         self._protocol: ProtocolAdmin | None = None
-        """The client for requests that librdkafka does not support. `connect` creates it together with `_admin`."""
+        """The client for requests that librdkafka does not support. The first `connect` creates it."""
         self._lock = threading.Lock()
         """Ensures that only one thread creates the clients."""
         self._counts: dict[tuple[Partition, range], int] = {}
@@ -105,11 +107,22 @@ class Queries:
             if self._admin is None:
                 attempt = self._copy_target()
                 self._admin = attempt.admin()
-                self._target = replace(attempt, server=attempt.addresses)
-                self._protocol = ProtocolAdmin(self._target, _COORDINATOR_TIMEOUT_S)
+                if self._protocol is None:
+                    self._target = replace(attempt, server=attempt.addresses)
+                    self._protocol = ProtocolAdmin(self._target, _COORDINATOR_TIMEOUT_S)
+                self._target.clients[:] = [self._admin]
             # Polling refreshes OAuth tokens and drains the queue of connection errors.
             self._admin.poll(0)
             return self._copy_target(), self._admin
+
+    def close_stalled_clients(self) -> None:
+        """Close the clients with abandoned requests, unless a call still uses them. The next call connects again."""
+        with self._lock:
+            if self._admin is not None and is_stalled(self._admin):
+                self._admin = None
+                self._target.clients.clear()
+        if has_stalled_clients():
+            gc.collect()  # A client closes when it is freed, and a timeout's traceback holds it in a cycle.
 
     def _copy_target(self) -> Target:
         """Return a target with its own clients and failures, so that concurrent requests do not share them."""

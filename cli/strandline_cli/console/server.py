@@ -25,7 +25,7 @@ import re
 import socket
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -71,6 +71,8 @@ _CACHE_FACTOR: Final = 3
 """A response is cached for this multiple of the time that it took to compute, between `_MIN_CACHE_S` and
 `_MAX_CACHE_S`. An expensive query is thus repeated less often."""
 _MAX_CACHE_S: Final = 10.0
+_CLEANUP_INTERVAL_S: Final = 300.0
+"""Well below the hour after which a stalled client can abort the process (see `group_descriptions`)."""
 _LOOPBACK: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d{1,5})?", re.IGNORECASE)
 _TOPIC_SEGMENT: Final = "{name:[A-Za-z0-9._-]{1,249}}"
 """The part of a route that matches a legal Kafka topic name, and stores it as `name`."""
@@ -152,6 +154,7 @@ class ConsoleServer:
     def application(self) -> web.Application:
         """Return the routes. Names of groups are query parameters, because a name such as `..` cannot be in a path."""
         app = web.Application(client_max_size=_MAX_BODY_BYTES, middlewares=[self._check_access, _map_errors])
+        app.cleanup_ctx.append(self._cleaning_up)
         assets.add_routes(app)
         queries, run = self._queries, self._query_workers.run
         # For each path under /v1/ whose response is cached, the function that builds the response.
@@ -199,6 +202,19 @@ class ConsoleServer:
             return server()
 
         await asyncio.get_running_loop().create_server(accept, sock=listener)
+
+    async def _cleaning_up(self, _: web.Application) -> AsyncIterator[None]:
+        """Run the periodic cleanup for as long as the application runs."""
+        task = asyncio.create_task(self._clean_up_periodically())
+        yield
+        task.cancel()
+
+    async def _clean_up_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(_CLEANUP_INTERVAL_S)
+            # The traceback of a failed task would keep its client open.
+            self._cache = OrderedDict((url, task) for url, task in self._cache.items() if _is_reusable(task))
+            await asyncio.to_thread(self._queries.close_stalled_clients)
 
     @web.middleware
     async def _check_access(self, request: web.Request, handler: _Handler) -> web.StreamResponse:

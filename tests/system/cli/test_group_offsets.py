@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
+import weakref
 
 import click
 import pytest
@@ -24,10 +25,11 @@ COMMITTED = {"billing": {("orders", 0): 1}}
 LATE_COORDINATOR = """
 import sys
 from confluent_kafka.admin import AdminClient
-from strandline_cli.client.admin import groups
+from strandline_cli.client.admin import committed, groups
 
 admin = AdminClient({"bootstrap.servers": sys.argv[1]})
 for groups.TIMEOUT_S in (0.2, 30):
+    committed._read_with_librdkafka(admin, ["billing"], groups.TIMEOUT_S, skip_failed=True)
     print(list(groups.describe_groups(admin, ["billing"], lambda: admin, skip_failed=True)), flush=True)
 """
 
@@ -105,6 +107,23 @@ def test_a_coordinator_that_responds_after_the_timeout_does_not_abort_the_proces
                 cluster.signal(broker_id, signal.SIGCONT)
         assert client.wait() == 0
     await_full(cluster)
+
+
+def test_a_console_closes_a_stalled_client_and_connects_again(cluster, tmp_path, monkeypatch):
+    console = Queries(Target(cluster.bootstrap, tmp_path, {}))
+    readers = [console.group_reader()]
+    client = weakref.ref(readers[0].admin)
+    with contextlib.ExitStack() as undo:
+        undo.enter_context(monkeypatch.context()).setattr("strandline_cli.client.admin.groups.TIMEOUT_S", 0.2)
+        for broker_id in range(3):
+            cluster.signal(broker_id, signal.SIGSTOP)
+            undo.callback(cluster.signal, broker_id, signal.SIGCONT)
+        with pytest.raises(click.ClickException, match="no response"):
+            readers.pop().find("billing")
+        console.close_stalled_clients()
+        assert client() is None
+    await_full(cluster)
+    assert console.groups().progress["billing"]["orders"].lag == 2
 
 
 def test_open_consoles_follow_a_group_to_its_new_coordinator(cluster, tmp_path):

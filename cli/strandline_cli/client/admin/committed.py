@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.admin.group_descriptions import LONGEST_TIMEOUT_S, await_coordinators
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, is_retriable, to_click
 from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.positions import Partition
@@ -120,11 +121,12 @@ def _read_with_librdkafka(
 
     # librdkafka accepts only one group per request.
     futures = {
-        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=timeout_s)[name]
+        name: admin.list_consumer_group_offsets([Request(name)], request_timeout=LONGEST_TIMEOUT_S)[name]
         for name in names
     }
+    finished = await_coordinators(admin, futures, timeout_s)
     offsets_by_group = {}
-    for name, result in results_of(futures, skip_failed=skip_failed).items():
+    for name, result in results_of(finished, skip_failed=skip_failed).items():
         offsets_by_group[name] = {
             (partition.topic, partition.partition): partition.offset
             for partition in result.topic_partitions
