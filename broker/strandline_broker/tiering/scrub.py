@@ -149,15 +149,15 @@ class BucketScrub:
             return False
         if RULES.shows_successor(event.names, self._archiver.leader_epoch):
             return False
-        verified = await self.examine(manifest, event)
+        verified = await self.examine(manifest, event, is_for_deletion=False)
         return bool(verified.names)
 
-    async def examine(self, manifest: Manifest, listed: Listed) -> Listed:
+    async def examine(self, manifest: Manifest, listed: Listed, *, is_for_deletion: bool = True) -> Listed:
         """Report the objects of `manifest` that are missing from a later listing, and return the listing for the archiver.
 
         The archiver deletes the listed objects that the manifest does not reference. If the manifest could not be
         verified, the returned listing therefore has no names, so that nothing is deleted. A listing that shows a
-        successor is returned unchanged.
+        successor is returned unchanged. Without `is_for_deletion`, the requests for `possible_sources` are omitted.
         """
         archiver = self._archiver
         if RULES.shows_successor(listed.names, archiver.leader_epoch):
@@ -179,7 +179,7 @@ class BucketScrub:
         # The protocol knows only the manifest's own parts, so it must be told which objects the pages reference.
         paged = frozenset(readable).union(entry.name for entries in readable.values() for entry in entries)
         names = self._without_possible_copies(listed.names, unusable) if is_intact else ()
-        if not manifest.compacted:
+        if is_for_deletion and not manifest.compacted:
             sources = await possible_sources(archiver, names, _entries_of(manifest, readable))
             names = tuple(name for name in names if name not in sources)
         return Listed(listed.effect, names, paged)

@@ -52,15 +52,21 @@ async def possible_sources(
     their deletion, so its merged object must stay until the manifest no longer lists them.
     """
     referenced = {entry.name for entry in entries}
+    # Compacted records are never copied, and their older objects may have values that a tombstone has deleted.
+    superseded_below = archiver.partition.log.compaction.superseded_below
+    inputs = [entry for entry in entries if entry.end_offset > superseded_below]
+    if not inputs:
+        return set()
+    oldest_epoch = min(entry.name.leader_epoch for entry in inputs)
     candidates = {
         name
         for name in listed
         if isinstance(name, SegmentName)
         and name not in referenced
-        and name.leader_epoch < archiver.leader_epoch
+        and oldest_epoch <= name.leader_epoch < archiver.leader_epoch
         and not archiver.precedes_takeover(name.leader_epoch)
     }
-    if not candidates or not entries:
+    if not candidates:
         return set()
     store, keys = archiver.uploader.store, archiver.keys
     try:
@@ -72,7 +78,7 @@ async def possible_sources(
             "%r: the scrub keeps unreferenced objects that it cannot read: %s", archiver.partition, error
         )
         return candidates
-    return {source.name for source in objects if _may_be_merged_from(source, entries)}
+    return {source.name for source in objects if _may_be_merged_from(source, inputs)}
 
 
 def _may_be_merged_from(source: Entry, entries: Sequence[Entry]) -> bool:

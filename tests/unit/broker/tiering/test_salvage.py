@@ -6,6 +6,7 @@ import asyncio
 import random
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.harness.replica.archiver_world import Always, run
@@ -17,6 +18,7 @@ from tests.harness.replica.transactional import end, write
 from strandline_broker.log.retention import delete_oldest
 from strandline_broker.tiering import archiver
 from strandline_broker.tiering.merging import salvage
+from strandline_broker.tiering.scrub import BucketScrub
 from strandline_tiered.formats.epochs import history_of
 from strandline_tiered.formats.keys import ManifestName, SegmentName
 from strandline_tiered.formats.manifest_format import encode_manifest
@@ -135,6 +137,37 @@ def test_an_unreadable_source_is_kept_and_stops_no_merge(monkeypatch):
         await quiet.merge()
         assert quiet.ranges == [(0, 19), (19, 20)]
         assert len(world.names(SegmentName)) == 3
+
+    run(scenario)
+
+
+def test_an_unreadable_source_is_deleted_with_the_records_of_its_epoch(monkeypatch):
+    async def scenario(world):
+        quiet, _ = await with_deletions_in_flight(world)
+        monkeypatch.setattr(salvage, "entries_from_footers", AsyncMock(side_effect=Unavailable("archived")))
+        await quiet.upload(2)
+        quiet.tier.request_log_start(20)
+        await assert_healed(quiet, range(20, 22))
+
+    run(scenario)
+
+
+def test_no_source_is_kept_for_records_that_were_compacted():
+    async def scenario(world):
+        quiet, _ = await with_deletions_in_flight(world)
+        quiet.log.compaction.cover_untracked_cleaning(20)
+        await assert_healed(quiet, range(20))
+
+    run(scenario)
+
+
+def test_the_check_of_a_flush_reads_no_source(monkeypatch):
+    async def scenario(world):
+        quiet, _ = await with_deletions_in_flight(world)
+        read = AsyncMock(return_value=[])
+        monkeypatch.setattr(salvage, "entries_from_footers", read)
+        assert await BucketScrub(quiet.archiver, quiet.archiver.repair).check_listing()
+        read.assert_not_called()
 
     run(scenario)
 
