@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.log.changes import attempt
 from strandline_broker.log.files import write_file
 from strandline_broker.log.names import TEMPORARY_SUFFIX
+from strandline_broker.seams.disk import is_out_of_space
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -59,6 +60,7 @@ def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
         work.error = work.log.changes.error
         if work.error is None:
             work.error = attempt(partial(work.for_small_files, write))
+    without_room = [work for work in works if work.error is not None and is_out_of_space(work.error)]
     error = attempt(disk.sync_all)
     if error is None:
         for work in works:
@@ -75,3 +77,6 @@ def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
         for work in works:
             if work.error is None:
                 work.run()
+    # A nearly full disk may have room for one temporary file at a time.
+    for work in without_room:
+        work.run()

@@ -31,6 +31,7 @@ from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS, Flusher
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager, NewLog
 from strandline_broker.log.names import file_name, log_directory, parse_log_directory, split_name
+from strandline_broker.log.shared_sync import sync_together
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.volume import Identity, load
 
@@ -631,6 +632,20 @@ def test_appends_stay_paused_until_the_last_overlapping_pause_ends(disk: Failing
             append(log, make_batch())
     append(log, make_batch())
     assert logs.close()
+
+
+def test_many_new_epochs_are_synced_in_the_room_for_a_few() -> None:
+    disk = SimDisk()
+    logs = manager(disk)
+    for index in range(20):
+        log = logs.open_or_create("topic", index, T1, LogConfig())
+        log.assign_epoch_start(1)
+        log.sync()
+        log.assign_epoch_start(2)
+    disk.capacity -= disk.free_bytes() - 3 * len(disk.read_bytes("topic-0/leader-epoch-checkpoint"))
+    works = [log.begin_sync() for log in logs]
+    sync_together(disk, works)
+    assert [work.error for work in works] == [None] * 20
 
 
 def test_a_deletion_on_a_full_disk_leaves_the_log_online() -> None:
