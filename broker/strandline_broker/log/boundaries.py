@@ -60,11 +60,12 @@ def initial_tier_files() -> dict[str, bytes]:
 class LogTier:
     """The state that only a tiered log has.
 
-    Only `Boundaries` may set `log_start`, `wanted_start`, `guard` and `guarded_from`. The other fields track the deletion
+    Only `Boundaries` may set the three start offsets, `guard` and `guarded_from`. The other fields track the deletion
     of uploaded segments from the local disk, and none of them survives a restart.
     """
 
     __slots__ = (
+        "failed_start",
         "guard",
         "guarded_from",
         "log_start",
@@ -81,6 +82,8 @@ class LogTier:
         """The first offset that consumers can read, whether from the bucket or from the local disk."""
         self.wanted_start = log_start
         """The log start once all queued writes have finished."""
+        self.failed_start = 0
+        """The highest log start whose write has failed. `server.full_disk` repeats that write."""
         self.guard = NO_GUARD
         """The leader's limits on local deletion: the guarded ranges, and how far it has checked the objects."""
         self.guarded_from = LONG_MAX
@@ -335,6 +338,8 @@ class Boundaries:
 
         def failed(error: OSError) -> None:
             logger.error("%s: cannot record the log start offset: %s", self._directory, error)
+            if self.tier is not None:
+                self.tier.failed_start = max(self.tier.failed_start, wanted_tier_start)
             # An offset that has changed since this step was added belongs to a later step.
             if self.wanted_start == wanted_start:
                 self.wanted_start = self.local_start

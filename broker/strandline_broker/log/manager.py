@@ -143,6 +143,8 @@ class LogManager:
         # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
         self._unique_id_count = 0
+        # The number of active `appends_paused` blocks.
+        self._pause_count = 0
         # The topic id of each `-diverged` directory.
         self._diverged: dict[str, UUID] = {}
         self.lost: dict[TopicPartition, int] = {}
@@ -595,6 +597,7 @@ class LogManager:
         if is_free and self._topic_ids.get(other_key) == topic_id:
             self._rename(other_key, key, topic_id)
             return True
+        self._check_may_create()
         # The caller will create a new log, which must not inherit the checkpoint entries of an earlier one.
         self._rewrite_stale_checkpoints()
         return False
@@ -609,6 +612,7 @@ class LogManager:
             absent = [log for log in new if self._is_absent(log)]
             if not absent:
                 return []
+            self._check_may_create()
             self._rewrite_stale_checkpoints()
             # Use `-delete` names until the contents are durable, so that a restart removes incomplete logs.
             temporary_paths = [
@@ -961,15 +965,21 @@ class LogManager:
 
     @contextmanager
     def appends_paused(self) -> Iterator[None]:
-        """Make all logs reject appends in the block. Blocks may overlap."""
+        """Make all logs reject appends in the block, and create no log. Blocks may overlap."""
+        self._pause_count += 1
         logs = tuple(self)
         for log in logs:
             log.pause_count += 1
         try:
             yield
         finally:
+            self._pause_count -= 1
             for log in logs:
                 log.pause_count -= 1
+
+    def _check_may_create(self) -> None:
+        if self._pause_count:
+            raise DiskError(errno.ENOSPC, "the last free space is reserved for deletions")
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Set `producer.id.expiration.ms` for all current and future logs."""

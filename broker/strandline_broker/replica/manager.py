@@ -611,6 +611,11 @@ class ReplicaManager:
             while has_newer_state:
                 has_newer_state = await self._reconcile_once()
 
+    @property
+    def has_unsaved_state(self) -> bool:
+        """Whether the view has changes that `reconcile` has not persisted."""
+        return self._view.version != self._persisted_version
+
     def reconcile_soon(self) -> None:
         """Schedule a call of `reconcile`."""
         if self.request_reconcile is not None:
@@ -667,7 +672,7 @@ class ReplicaManager:
 
     async def _reconcile_once(self) -> bool:
         """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
-        if self._view.version != self._persisted_version:
+        if self.has_unsaved_state:
             await self._persist_state()
         if self._to_set_aside:
             await self._move_diverged_logs()
@@ -682,9 +687,9 @@ class ReplicaManager:
                 self._handle_open_result(result)
             del queue[: len(group)]
             await self._apply_all_roles()
-            if self._view.version != self._persisted_version:
+            if self.has_unsaved_state:
                 return True  # each pass opens some logs, so frequent changes cannot starve them
-        if self._view.version != self._persisted_version:
+        if self.has_unsaved_state:
             return True
         await self._purge()
         return False

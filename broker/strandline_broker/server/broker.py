@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -56,6 +57,7 @@ from strandline_broker.rollback.guard import StoreGuard
 from strandline_broker.rollback.guarded_store import GuardedStore
 from strandline_broker.rollback.participant import Participant
 from strandline_broker.rollback.stamp import VolumeStamp
+from strandline_broker.seams.disk import is_out_of_space
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.seams.usage import Usage
 from strandline_broker.server import certificate_watch, log_dirs
@@ -65,7 +67,7 @@ from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
-from strandline_broker.server.full_disk import free_full_disk
+from strandline_broker.server.full_disk import SpaceReserve, free_full_disk
 from strandline_broker.server.inodes import InodeWatch
 from strandline_broker.server.journal_keeper import JournalKeeper
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
@@ -243,6 +245,9 @@ class Broker:
         self.logs.cold_reads.start(self.disk_threads.reads)
         self.logs.request_changes = self.file_worker.request
         self._spare_supply = SpareSupply(self._loop, self.disk_threads.spare_file_pool, self.logs.spares)
+        self._reserve = SpaceReserve(
+            self._disk, self.logs, self.flusher, self.file_worker, self.disk_threads.run
+        )
 
     @property
     def cluster_id(self) -> str:
@@ -373,8 +378,7 @@ class Broker:
 
         # So far, the roles may have come from the saved cluster state. Apply them again from the current state.
         await self.view.wait_fresh()
-        self.replicas.stay_retired(self._registration.keeper.lease.retired)
-        await self.replicas.reconcile()
+        await self._reconcile_at_start()
         self._start_upkeep()
         self._start_cleaning()
         self._watch_problems()
@@ -682,10 +686,20 @@ class Broker:
 
     async def _apply_roles(self) -> None:
         """Lead and follow partitions as the view requires, and keep doing so when the view changes."""
-        self.replicas.stay_retired(self._registration.keeper.lease.retired)
-        await self.replicas.reconcile()
+        async with self._reserve.lent() if self._volume.was_full_at_start else nullcontext():
+            await self._reconcile_at_start()
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
+
+    async def _reconcile_at_start(self) -> None:
+        """Apply the view. A full disk does not end the start, because only a running broker can free space."""
+        self.replicas.stay_retired(self._registration.keeper.lease.retired)
+        try:
+            await self.replicas.reconcile()
+        except OSError as error:
+            if not is_out_of_space(error):
+                raise
+            self.storage.write_failed(error)
 
     def _start_upkeep(self) -> None:
         """Start the background tasks of a running broker. They run until `stop` cancels them."""
@@ -821,11 +835,10 @@ class Broker:
 
     async def _free_space(self) -> None:
         await free_full_disk(
-            logs=self.logs,
+            self._reserve,
             replicas=self.replicas,
+            log_failures=self.log_failures,
             tiering=self.tiering,
-            storage=self.storage,
-            file_worker=self.file_worker,
             clock=self.clock,
         )
 
@@ -903,7 +916,12 @@ class Broker:
         clean = await self._close_logs()
         await self._journal_keeper.stop()
         if clean and self.replicas.may_be_resumed:
-            await self.disk_threads.run(self._volume.mark_clean_stop)
+            try:
+                await self.disk_threads.run(self._volume.mark_clean_stop)
+            except OSError as error:
+                logger.warning(
+                    "cannot record the clean stop, so the next start needs new leader epochs: %s", error
+                )
         await self._registration.release(self._stamp)
         self.logs.cold_reads.stop()
         self.disk_threads.shutdown()

@@ -46,7 +46,7 @@ RESERVE_FILE: Final = "space-reserve"
 RESERVE_BYTES: Final = 1 << 20
 """Space reserved for the small files that are written before a deletion. Without it, a full disk could not be freed."""
 RETENTION_RESERVE_BYTES: Final = 256 << 10
-"""The part that stays until retention needs it. Other writes may use up the rest before a user lowers a retention."""
+"""The part that appends never get, in addition to the room for a copy of the cluster state."""
 TRIAL_INTERVAL_S: Final = 1.0
 COOLDOWN_FIRST_S: Final = 1.0
 COOLDOWN_MAX_S: Final = 30.0
@@ -55,7 +55,7 @@ RELAPSE_S: Final = 30.0
 # Free space required for recovery, or 1% of the disk if that is less.
 FREE_BYTES: Final = 16 << 20
 
-_TRIAL_BYTES = 4096
+_BLOCK_BYTES = 4096
 _ANNOUNCE_TIMEOUT_S = 10.0
 # The errors that only a write can cause: the disk is full, or the file system has become read-only.
 _WRITE_ONLY_ERRNOS = (*OUT_OF_SPACE_ERRNOS, errno.EROFS)
@@ -123,8 +123,6 @@ class DiskHealthWatch:
         self._run_blocking = run_blocking
         self._announce = announce
         self._free_space = free_space
-        # The size to which the reserve file was shrunk during the current failure.
-        self._reserve_shrunk_to_bytes = RESERVE_BYTES
         # Wakes `run`. `write_failed` and `set_stalled` set the event when the disk becomes unwritable, and `run` clears
         # it once a trial write has succeeded.
         self._not_writable = asyncio.Event()
@@ -192,8 +190,7 @@ class DiskHealthWatch:
             if self.health.full and not published_full:
                 published_full = True
                 await self._publish(writable=False)  # the controller then purges deleted topics
-            await self.free_space()
-            await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
+            await self._free_space_until_trial()
             if self.is_stalled:
                 continue  # `DiskDeadline` decides when a stall is over
             try:
@@ -204,50 +201,26 @@ class DiskHealthWatch:
             else:
                 self.health.succeeded(self._clock.monotonic())
 
-    async def free_space(self) -> None:
-        """Delete expendable data if the disk is full. Also call this when the cluster state has changed."""
-        if self.health.full and self._free_space is not None:
-            try:
-                await self._free_space()
-            except OSError as error:
-                logger.info("cannot free all expendable disk space: %s", error)
-
-    def _reserved_bytes(self) -> int:
-        """Return the size of the reserve file. Blocks. Raises OSError."""
-        if not self._disk.exists(RESERVE_FILE):
-            return 0
-        with closing(self._disk.open(RESERVE_FILE)) as file:
-            return file.size()
-
-    def can_release_reserve(self, kept_bytes: int) -> bool:
-        """Return whether `release_reserve` may free any space."""
-        return kept_bytes < self._reserve_shrunk_to_bytes and self._disk.exists(RESERVE_FILE)
-
-    async def release_reserve(self, kept_bytes: int) -> None:
-        """Free space by shrinking the reserve file to `kept_bytes`, or by deleting the file if that is 0.
-
-        The caller must keep other writes from consuming the freed space. A failure is only logged.
-        """
-
-        def release() -> None:
-            if not kept_bytes:
-                self._disk.remove(RESERVE_FILE)
-            elif self._reserved_bytes() > kept_bytes:
-                with closing(self._disk.open(RESERVE_FILE)) as file:
-                    file.truncate(kept_bytes)
-
-        try:
-            await self._run_blocking(release)
-            self._reserve_shrunk_to_bytes = min(self._reserve_shrunk_to_bytes, kept_bytes)
-        except OSError as error:
-            logger.info("cannot release %s: %s", RESERVE_FILE, error)
+    async def _free_space_until_trial(self) -> None:
+        """Wait for the next trial. Meanwhile, delete expendable data every `TRIAL_INTERVAL_S` if the disk is full."""
+        remaining_s = self.health.next_trial_s(self._clock.monotonic())
+        while remaining_s > 0:
+            if self.health.full and self._free_space is not None:
+                try:
+                    await self._free_space()
+                except OSError as error:
+                    logger.info("cannot free all expendable disk space: %s", error)
+            await asyncio.sleep(min(remaining_s, TRIAL_INTERVAL_S))
+            remaining_s -= TRIAL_INTERVAL_S
 
     async def _create_reserve(self) -> None:
         """Create the reserve file at its full size, unless the disk is nearly full."""
-        self._reserve_shrunk_to_bytes = RESERVE_BYTES
 
         def write() -> None:
-            if self._reserved_bytes() == RESERVE_BYTES or self._disk.free_bytes() < 4 * RESERVE_BYTES:
+            if (
+                file_bytes(self._disk, RESERVE_FILE) >= RESERVE_BYTES
+                or self._disk.free_bytes() < 4 * RESERVE_BYTES
+            ):
                 return
             self._disk.write_atomic(RESERVE_FILE, bytes(RESERVE_BYTES))
 
@@ -275,25 +248,40 @@ class DiskHealthWatch:
         write_trial(self._disk, TRIAL_FILE)
 
 
-def release_reserve_for_start(disk: Disk, wanted_bytes: int) -> None:
-    """Halve the reserve file if fewer than `wanted_bytes` are free. Blocks. Raises OSError.
+def file_bytes(disk: Disk, name: str) -> int:
+    """Return the size of a file, or 0 if it does not exist. Blocks. Raises OSError."""
+    if not disk.exists(name):
+        return 0
+    with closing(disk.open(name)) as file:
+        return file.size()
 
-    A start writes small files, and only a running broker can delete records. The other half stays for that deletion, or
-    for the next start.
-    """
-    free_bytes = disk.free_bytes()
-    if free_bytes >= wanted_bytes or not disk.exists(RESERVE_FILE):
-        return
-    logger.warning("only %d bytes are free; releasing half of %s", free_bytes, RESERVE_FILE)
-    with closing(disk.open(RESERVE_FILE)) as file:
-        file.truncate(file.size() // 2)
+
+def resize_reserve(disk: Disk, wanted_bytes: int) -> None:
+    """Shrink the reserve file to `wanted_bytes`, or extend it as far as there is room. Blocks. A failure is only logged."""
+    try:
+        with closing(disk.open(RESERVE_FILE, create=True)) as file:
+            if file.size() > wanted_bytes:
+                file.truncate(wanted_bytes)
+            while file.size() < wanted_bytes:
+                # A large write can fail as a whole, although a part of it would fit.
+                file.append([bytes(min(wanted_bytes - file.size(), _BLOCK_BYTES))])
+    except OSError as error:
+        level = logging.DEBUG if is_out_of_space(error) else logging.INFO
+        logger.log(level, "cannot resize %s: %s", RESERVE_FILE, error)
+
+
+def release_most_of_reserve(disk: Disk) -> None:
+    """Keep only a part for retention, in case another process takes the released space. Blocks. Raises OSError."""
+    reserved_bytes = file_bytes(disk, RESERVE_FILE)
+    if reserved_bytes:
+        resize_reserve(disk, min(reserved_bytes, RETENTION_RESERVE_BYTES) // 2)
 
 
 def write_trial(disk: Disk, name: str) -> None:
     """Write, sync and delete a small file. Blocks. Raises OSError."""
     file = disk.open(name, create=True)
     try:
-        file.append([bytes(_TRIAL_BYTES)])
+        file.append([bytes(_BLOCK_BYTES)])
         file.datasync()
     finally:
         file.close()

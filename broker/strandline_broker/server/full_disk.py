@@ -3,50 +3,135 @@
 A user frees a full disk by lowering a retention or by purging a topic. A broker normally saves a new cluster state before
 it applies that state, which a full disk prevents. Deleting segments also needs space, because the new log starts are
 written first. The broker therefore applies these changes without saving them, and takes the space from its reserve file.
+
+The last part of the reserve (`minimum_reserve_bytes`) is only *lent*: the broker releases it, does the work that
+needs space, and reclaims it. Meanwhile it appends no record and creates no log. The work replaces small files,
+so the same space serves any number of starts, elections, reopened logs and deletions.
 """
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import logging
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.server.disk_health import RETENTION_RESERVE_BYTES
+from strandline_broker.errors import KafkaError
+from strandline_broker.server.disk_health import RESERVE_FILE, release_most_of_reserve, resize_reserve
+from strandline_broker.server.volume import minimum_reserve_bytes
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
     from strandline_broker.log.file_worker import FileWorker
+    from strandline_broker.log.flusher import Flusher
     from strandline_broker.log.manager import LogManager
     from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.server.disk_health import DiskHealthWatch
+    from strandline_broker.seams.disk import Disk
+    from strandline_broker.server.log_failures import LogFailures
     from strandline_broker.tiering.bucket import Tiering
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceReserve:
+    """The reserve file of a full disk. `run_blocking` runs a job in the disk thread."""
+
+    disk: Disk
+    logs: LogManager
+    flusher: Flusher
+    file_worker: FileWorker
+    run_blocking: Callable[[Callable[[], object]], Awaitable[object]]
+
+    async def resize_to_minimum(self) -> None:
+        """Release the space above the minimum, or reclaim what the minimum lacks. Raises OSError."""
+        await self.run_blocking(lambda: resize_reserve(self.disk, minimum_reserve_bytes(self.disk)))
+
+    @asynccontextmanager
+    async def lent(self, *, is_for_retention: bool = False) -> AsyncIterator[None]:
+        """Release the reserve for the block and for the writes that the block schedules. Raises OSError."""
+        with self.logs.appends_paused():
+            if is_for_retention:
+                await self.run_blocking(partial(self.disk.remove, RESERVE_FILE))
+            else:
+                await self.run_blocking(partial(release_most_of_reserve, self.disk))
+            try:
+                yield
+            except OSError:
+                await self._reclaim()
+                raise
+            # A cancelled task does not wait for the disk. The next start then restores the reserve.
+            await self._reclaim()
+
+    async def _reclaim(self) -> None:
+        await self.file_worker.wait()
+        for log in self.logs:
+            # A later sync would find no space for the leader epochs, and would take the log offline.
+            if not log.failed and log.epochs.dirty:
+                log.sync_soon()
+        await self.flusher.drain()
+        await self.resize_to_minimum()
 
 
 async def free_full_disk(
+    reserve: SpaceReserve,
     *,
-    logs: LogManager,
     replicas: ReplicaManager,
+    log_failures: LogFailures,
     tiering: Tiering | None,
-    storage: DiskHealthWatch,
-    file_worker: FileWorker,
     clock: Clock,
 ) -> None:
     """Make one attempt to free space, by applying the retention settings and purges of the newest cluster state.
 
-    This shrinks or deletes the reserve file of `storage`, and may pause all appends meanwhile. Raises OSError.
+    This may pause all appends meanwhile. Calls must not overlap. Raises OSError.
     """
     # Give the logs their newest settings, so that a retention that the user has just lowered takes effect.
     replicas.configure()
     if tiering is not None:
         tiering.expire_soon()
 
+    logs = reserve.logs
     is_retention_due = logs.is_retention_due(clock.now_ms(), replicas.high_watermark_of)
-    # Give up the whole reserve only if retention can delete something now. Otherwise keep a part for the time when a
-    # user lowers a retention.
-    kept_bytes = 0 if is_retention_due else RETENTION_RESERVE_BYTES
-    # Appends would use up the reserve before the threads have written the new log starts.
-    must_pause_appends = storage.can_release_reserve(kept_bytes)
-    with logs.appends_paused() if must_pause_appends else nullcontext():
-        await storage.release_reserve(kept_bytes)
-        logs.apply_retention(clock.now_ms(), replicas.high_watermark_of)
-        await file_worker.wait()
+    is_retention_due |= any(_unwritten_log_start(partition) is not None for partition in replicas)
+    # Retention skips a failed log, and needs the high watermark that a replica gets with its role.
+    is_recovery_due = replicas.has_unsaved_state or bool(replicas.failed())
+    if not (is_retention_due or is_recovery_due):
+        await reserve.resize_to_minimum()
+        await _delete_expendable_data(reserve, replicas, clock)
+        return
+    async with reserve.lent(is_for_retention=is_retention_due):
+        _retry_log_starts(replicas)
+        await _delete_expendable_data(reserve, replicas, clock)
+        if is_recovery_due:
+            await log_failures.retry()
+            await replicas.reconcile()
+
+
+def _unwritten_log_start(partition: Partition) -> int | None:
+    """Return the log start that the bucket has recorded and that this replica could not write, if there is one."""
+    tier = partition.log.tier
+    if tier is None or partition.log.failed:
+        return None
+    offset = min(tier.failed_start, partition.high_watermark)
+    return offset if offset > tier.log_start else None
+
+
+def _retry_log_starts(replicas: ReplicaManager) -> None:
+    for partition in replicas:
+        offset = _unwritten_log_start(partition)
+        if offset is None:
+            continue
+        try:
+            partition.raise_log_start(offset)
+        except KafkaError as error:
+            logger.error("%r: cannot raise the log start offset: %s", partition, error)
+
+
+async def _delete_expendable_data(reserve: SpaceReserve, replicas: ReplicaManager, clock: Clock) -> None:
+    reserve.logs.apply_retention(clock.now_ms(), replicas.high_watermark_of)
+    await reserve.file_worker.wait()
     await replicas.purge()

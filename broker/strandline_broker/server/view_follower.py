@@ -114,15 +114,10 @@ class ViewFollower:
                 await self._until_writable()
 
     async def _until_writable(self) -> None:
-        """Return when the disk is writable. Meanwhile, react to each change of the view as far as that needs no write.
-
-        The broker steps down where another leader was elected. It also tries to free space again, because the new cluster
-        state may have made some data expendable.
-        """
+        """Return when the disk is writable. Meanwhile, step down where another leader was elected."""
         while not self._storage.health.writable:
             self._replicas.resign_deposed()
             self._changed.clear()
-            await self._storage.free_space()
             await self._changed.wait()
 
     def _on_change(self, change: Change) -> None:

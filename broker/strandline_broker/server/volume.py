@@ -28,7 +28,6 @@ import asyncio
 import contextlib
 import json
 import logging
-from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -40,12 +39,19 @@ import orjson
 from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import verified, with_checksum
-from strandline_broker.log.names import parse_log_directory
+from strandline_broker.log.names import TEMPORARY_SUFFIX, parse_log_directory
 from strandline_broker.rollback.empty_volume import wait_for_cluster_id
 from strandline_broker.rollback.reads import read_lease
 from strandline_broker.rollback.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
-from strandline_broker.server.disk_health import release_reserve_for_start
+from strandline_broker.server.disk_health import (
+    RESERVE_BYTES,
+    RESERVE_FILE,
+    RETENTION_RESERVE_BYTES,
+    file_bytes,
+    release_most_of_reserve,
+    resize_reserve,
+)
 from strandline_broker.server.inodes import free_inodes_for_start
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import MALFORMED
@@ -76,8 +82,6 @@ STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
 _LEASE_TIMEOUT_S = 1.0
 """How long a start waits for the broker's Lease, which can show that the volume is an older copy."""
-_START_BYTES = 1 << 16
-"""Room for the small files that a start writes, apart from the state file."""
 _APPENDED_MIN_BYTES = 1 << 16
 """The changes appended to the state file may reach this size before a rewrite, however small its snapshot is."""
 
@@ -95,10 +99,21 @@ class Volume:
         "identity",
         "incarnation",
         "resumable_incarnation",
+        "was_full_at_start",
     )
 
-    def __init__(self, disk: Disk, identity: Identity, incarnation: str, resumable: str | None) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        identity: Identity,
+        incarnation: str,
+        resumable: str | None,
+        *,
+        is_full: bool = False,
+    ) -> None:
         self._disk = disk
+        self.was_full_at_start = is_full
+        """Whether `open` has released the space reserve, which the broker must restore before it appends records."""
         self.identity = identity
         self.incarnation = incarnation
         """The id of this run of the broker."""
@@ -142,7 +157,7 @@ class Volume:
         )
         identity, _ = cast("tuple[Identity, bool]", await blocking(open_identity))
         await _check_bucket(identity, config)
-        await blocking(partial(_make_room_for_start, disk))
+        is_full = bool(await blocking(partial(_make_room_for_start, disk)))
         if await _is_older_copy(identity, store, config.cluster_name):
             identity = cast("Identity", await blocking(partial(_disown_history, disk, identity, rng)))
         resumable = cast(
@@ -165,7 +180,7 @@ class Volume:
         await blocking(partial(identity.save, disk))
         if has_new_generation or not logs.clean_start:
             resumable = None
-        return cls(disk, identity, new_uuid(rng).hex[:12], resumable)
+        return cls(disk, identity, new_uuid(rng).hex[:12], resumable, is_full=is_full)
 
     def record_bucket(self, config: BrokerConfig) -> None:
         """Record the configured bucket. Call it once the bucket works, so that a mistyped one can be corrected.
@@ -201,12 +216,28 @@ class Volume:
             if appended_bytes:
                 self._append(image)
             else:
-                self._disk.write_atomic(STATE_FILE, image)
+                self._rewrite(image)
                 self._snapshot_bytes = len(image)
             self._saved_version = version
             self._appended_bytes = appended_bytes
+            self._extend_reserve()
 
         return save
+
+    def _extend_reserve(self) -> None:
+        """Let the space reserve grow with a large state file, unless the volume is nearly full."""
+        wanted_bytes = RETENTION_RESERVE_BYTES + self._snapshot_bytes + self._appended_bytes
+        if wanted_bytes > RESERVE_BYTES and self._disk.free_bytes() >= 4 * wanted_bytes:
+            resize_reserve(self._disk, wanted_bytes)
+
+    def _rewrite(self, snapshot: bytes) -> None:
+        try:
+            self._disk.write_atomic(STATE_FILE, snapshot)
+        except OSError:
+            # The partial copy would keep the last free space from deletions.
+            with contextlib.suppress(OSError):
+                self._disk.remove(STATE_FILE + TEMPORARY_SUFFIX)
+            raise
 
     def _append(self, line: bytes) -> None:
         file = self._disk.open(STATE_FILE)
@@ -272,20 +303,27 @@ class Volume:
             # Older versions cannot read appended changes, so rewrite the file as one snapshot in case of a downgrade.
             snapshot = ClusterCache(self._cluster_name)
             snapshot.from_bytes(self._disk.read_bytes(STATE_FILE))
-            self._disk.write_atomic(STATE_FILE, snapshot.to_bytes())
+            self._rewrite(snapshot.to_bytes())
             self._appended_bytes = 0
         mark = {"incarnation": self.incarnation, "generation": self.identity.generation}
         self._disk.write_atomic(CLEAN_STOP_FILE, with_checksum(orjson.dumps(mark)))
 
 
-def _make_room_for_start(disk: Disk) -> None:
-    """Free inodes and bytes if the volume has too few for the files that a start writes. Blocks. Raises DiskError."""
+def minimum_reserve_bytes(disk: Disk) -> int:
+    """Return the space for a second state file and for the small files of a start or a deletion. Blocks. Raises OSError."""
+    return RETENTION_RESERVE_BYTES + file_bytes(disk, STATE_FILE)
+
+
+def _make_room_for_start(disk: Disk) -> bool:
+    """Free inodes and bytes for the files that a start writes. Return whether bytes were short. Blocks. Raises OSError."""
     free_inodes_for_start(disk)
-    state_bytes = 0
-    # A new volume has no state file, and `load_view` reports any other error.
-    with suppress(OSError), closing(disk.open(STATE_FILE)) as file:
-        state_bytes = file.size()
-    release_reserve_for_start(disk, _START_BYTES + state_bytes)
+    free_bytes = disk.free_bytes()
+    # The factor includes a volume whose last process exited while the reserve was released.
+    if free_bytes >= 2 * minimum_reserve_bytes(disk):
+        return False
+    logger.warning("only %d bytes are free; using %s for the start", free_bytes, RESERVE_FILE)
+    release_most_of_reserve(disk)
+    return True
 
 
 def _configured_bucket(config: BrokerConfig) -> BucketLocation | None:

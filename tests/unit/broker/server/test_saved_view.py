@@ -11,6 +11,7 @@ import pytest
 from tests.harness.cluster.support import partition, partition_set
 from tests.harness.doubles.sim_disk import SimDisk
 
+from strandline_broker.server.disk_health import RESERVE_BYTES, RESERVE_FILE
 from strandline_broker.server.volume import STATE_FILE, Identity, Volume
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET
@@ -56,6 +57,22 @@ class Bench:
         found = ClusterCache("dev")
         found.from_bytes(self.disk.read_bytes(STATE_FILE))
         return {part.topic_name: part.partitions[0].leader_epoch for part in found.partition_sets()}
+
+
+def test_a_snapshot_that_does_not_fit_takes_no_space() -> None:
+    bench = Bench()
+    bench.change(0, 1)
+    bench.disk.capacity -= bench.disk.free_bytes() - 1000
+    with pytest.raises(OSError, match="No space"):
+        bench.volume.mark_clean_stop()
+    assert bench.disk.free_bytes() == 1000
+
+
+def test_the_reserve_has_room_for_a_large_state() -> None:
+    bench = Bench()
+    bench.view.replace(PARTITION_SET, [stored(topic, 1) for topic in range(3000)])
+    bench.save()
+    assert len(bench.disk.read_bytes(RESERVE_FILE)) > len(bench.disk.read_bytes(STATE_FILE)) > RESERVE_BYTES
 
 
 def test_a_job_saves_the_state_of_its_creation() -> None:

@@ -26,6 +26,7 @@ from strandline_broker.server.disk_health import (
     TRIAL_INTERVAL_S,
     DiskHealth,
     DiskHealthWatch,
+    resize_reserve,
 )
 
 FULL = DiskError(errno.ENOSPC, "the test filled it")
@@ -132,17 +133,12 @@ def test_a_full_disk_is_recognised_if_its_first_error_had_another_code() -> None
     watched(test)
 
 
-def test_a_part_of_the_reserve_stays_until_retention_needs_it() -> None:
-    async def test(made: Watched) -> None:
-        made.disk.write_atomic(RESERVE_FILE, bytes(RESERVE_BYTES))
-        await made.watch.release_reserve(RETENTION_RESERVE_BYTES)
-        assert len(made.disk.read_bytes(RESERVE_FILE)) == RETENTION_RESERVE_BYTES
-        assert not made.watch.can_release_reserve(RETENTION_RESERVE_BYTES)
-        assert made.watch.can_release_reserve(0)
-        await made.watch.release_reserve(0)
-        assert not made.disk.exists(RESERVE_FILE)
-
-    watched(test)
+def test_the_reserve_shrinks_and_grows_as_far_as_there_is_room() -> None:
+    disk = SimDisk(capacity=RESERVE_BYTES - 1)
+    resize_reserve(disk, RESERVE_BYTES)
+    assert disk.free_bytes() == 0
+    resize_reserve(disk, RETENTION_RESERVE_BYTES)
+    assert len(disk.read_bytes(RESERVE_FILE)) == RETENTION_RESERVE_BYTES
 
 
 def test_a_little_space_is_not_enough() -> None:

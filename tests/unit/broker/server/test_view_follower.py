@@ -41,9 +41,6 @@ class Followed:
     def resign_deposed(self) -> None:
         self.did.append("resigned")
 
-    async def free_space(self) -> None:
-        self.did.append("freed")
-
     def write_failed(self, error: OSError) -> None:
         self.health.writable = error.errno == errno.EMFILE
 
@@ -89,11 +86,11 @@ def test_a_change_before_it_runs_is_not_missed() -> None:
     virtually(scenario)
 
 
-def test_while_the_disk_takes_nothing_it_only_resigns_and_deletes() -> None:
+def test_while_the_disk_takes_nothing_it_only_resigns() -> None:
     async def test(made: Followed) -> None:
         made.broken = True
-        assert await made.change() == ["settings", "resigned", "freed"]
-        assert await made.change() == ["resigned", "freed"]
+        assert await made.change() == ["settings", "resigned"]
+        assert await made.change() == ["resigned"]
         made.broken, made.health.writable = False, True
         made.follower.request_round()
         assert await made.soon() == ["settings", "roles"]
@@ -104,7 +101,7 @@ def test_while_the_disk_takes_nothing_it_only_resigns_and_deletes() -> None:
 def test_a_failed_save_is_retried_without_a_new_change() -> None:
     async def test(made: Followed) -> None:
         made.broken = True
-        assert await made.change() == ["settings", "resigned", "freed"]
+        assert await made.change() == ["settings", "resigned"]
         made.broken = False
         await asyncio.sleep(RETRY_INTERVAL_S - 0.1)
         assert await made.soon() == []
