@@ -9,6 +9,7 @@ import json
 import os
 import time
 import uuid
+import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -198,14 +199,17 @@ def _assert_in_bucket(site: Site, bucket: dict[str, str], acknowledged: dict[str
     (credentials / "AWS_ACCESS_KEY_ID").write_text(bucket["access_key"])
     (credentials / "AWS_SECRET_ACCESS_KEY").write_text(bucket["secret_key"])
     for topic, values in acknowledged.items():
-        records = strandline.read(
-            topic,
-            values="text",
-            bucket=site.bucket_url,
-            endpoint_url=bucket["host_endpoint"],
-            region="us-east-1",
-            credentials_directory=credentials,
-        )
+        with warnings.catch_warnings():
+            # The producer continues during the flush, and only the records from before the deletion are required.
+            warnings.filterwarnings("ignore", "the brokers had later records", strandline.ReadWarning)
+            records = strandline.read(
+                topic,
+                values="text",
+                bucket=site.bucket_url,
+                endpoint_url=bucket["host_endpoint"],
+                region="us-east-1",
+                credentials_directory=credentials,
+            )
         assert not values - set(pa.table(records)["value"].to_pylist()), (
             f"the bucket lacks records of {topic}"
         )
