@@ -42,7 +42,7 @@ def test_incremental_decisions_equal_full_decisions(seed):
     controller.check_incremental_decisions(seed)
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", [0, 1, 1297243])
 def test_two_controllers_write_only_legal_transitions(monkeypatch, seed):
     two_controllers.check_concurrent_writes(seed, monkeypatch)
 

@@ -264,7 +264,8 @@ def _decide_routine(
     decision.actions += scaling.actions
     decision.statuses += scaling.statuses
     decision.unplanned = scaling.unplanned
-    if scaling.unplanned is not None and scaling.unplanned.status.get("phase") != "Refused":
+    # A phase without a plan means that planning has met an obstacle, which may last.
+    if scaling.unplanned is not None and not scaling.unplanned.status.get("phase"):
         decision.quiet = False
     if has_elections:
         _decide_partitions(world, names, placer, decision, scaling.goals)

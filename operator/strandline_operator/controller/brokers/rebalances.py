@@ -457,7 +457,7 @@ def remaining_work(rebalance: Rebalance, unfinished: Sequence[int]) -> str:
 def make_plan(
     world: World, rebalance: Rebalance, factors: Mapping[UUID, int]
 ) -> tuple[list[StatusWrite], bool]:
-    """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
+    """Return the write of a Rebalance's plan, and whether to plan again later. It takes seconds for very many partitions."""
     objective = _objective(world, rebalance)
     served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
     if objective.spread:
@@ -473,6 +473,11 @@ def make_plan(
     if result.rejections:
         status_fields: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
         return [*_status_writes(rebalance, status_fields, world)], True
+    if _is_automatic(rebalance) and rebalance.leaving and not result.moves:
+        # An empty plan would end at once, and the operator would create the next Rebalance for the same brokers.
+        message = _describe_pending_factor(world, objective.emptied)
+        if message is not None:
+            return [*_status_writes(rebalance, {"phase": "Planned", "message": message}, world)], True
     status_fields = {
         "phase": "Planned",
         "message": result.remark,
@@ -498,6 +503,26 @@ def make_plan(
             for broker_id, (before, after) in result.load.items()
         ]
     return [*_status_writes(rebalance, status_fields, world)], False
+
+
+def _describe_pending_factor(world: World, emptied: frozenset[int]) -> str | None:
+    """Return what the brokers in `emptied` wait for although their plan has no move, or None if they keep no replica.
+
+    A plan omits the replicas that a lower replication factor removes, but that change needs a leader.
+    """
+    remaining = [
+        (blocker(world, f"{sets.topic_name}-{number}", state), sets.topic_name)
+        for sets in world.sets
+        if not sets.deleting and sets.topic_id not in world.purged
+        for slice_ in sets.slices
+        for number, state in enumerate(slice_.partitions, slice_.first_partition)
+        if not emptied.isdisjoint(transitions.target_of(state))
+    ]
+    if not remaining:
+        return None
+    most_urgent, topic = min(remaining)
+    message = f"the replication factor of topic {topic} must change first"
+    return f"{message}; waiting for {most_urgent.description}" if most_urgent.description else message
 
 
 def _can_plan(world: World, rebalance: Rebalance) -> bool:

@@ -359,7 +359,7 @@ def _progress(current: Rebalance) -> Problem:
     if status.get("phase") == "Refused":
         message = f"{what} is not possible: {status['message']}"
         return Problem(Reason.SCALE_DOWN_REFUSED, message)
-    if current.plan is None:
+    if current.plan is None and status.get("phase") != "Planned":
         return Problem(Reason.REBALANCING, f"{what}: a plan is being computed")
     message = f"{what}: {status.get('message', '')}"
     if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
