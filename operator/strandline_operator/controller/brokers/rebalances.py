@@ -457,7 +457,7 @@ def remaining_work(rebalance: Rebalance, unfinished: Sequence[int]) -> str:
 def make_plan(
     world: World, rebalance: Rebalance, factors: Mapping[UUID, int]
 ) -> tuple[list[StatusWrite], bool]:
-    """Return the write of a Rebalance's plan, and whether to plan again later. It takes seconds for very many partitions."""
+    """Return the write of a Rebalance's plan, and whether to plan again. It takes seconds for very many partitions."""
     objective = _objective(world, rebalance)
     served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
     if objective.spread:
