@@ -375,19 +375,10 @@ upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a ro
 
 ##@ Benchmarks
 
-.PHONY: bench bench-kafka bench-cloud bench-partitions
-bench: $(COMPILED_STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
-	$(COMPILED_VENV)/bin/python -m benchmarks.run
-	$(BIN)/python -m docs.generate
-
-bench-kafka: $(COMPILED_STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
-	$(COMPILED_VENV)/bin/python -m benchmarks.run --suite kafka
-	$(BIN)/python -m docs.generate
-
-bench-cloud: $(COMPILED_STAMP) ## both sync modes and Kafka on simulated cloud volumes [java, mvn; root: FUSE, loop devices]
-	$(COMPILED_VENV)/bin/python -m benchmarks.run --suite cloud
+.PHONY: bench bench-partitions
+bench: $(COMPILED_STAMP) ## measure and rewrite docs/benchmarks.md; BENCH="--only cloud" repeats a part [see benchmarks/README.md]
+	$(COMPILED_VENV)/bin/python -u -m benchmarks.run $(BENCH)
 	$(BIN)/python -m docs.generate
 
 bench-partitions: $(COMPILED_STAMP) ## the cost of 10,000 partitions
 	$(COMPILED_VENV)/bin/python -m benchmarks.run --suite partitions
-	$(BIN)/python -m docs.generate

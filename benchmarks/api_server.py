@@ -12,11 +12,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import json
 import logging
 import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 from typing import TypeVar
 from uuid import UUID
 
@@ -142,6 +144,9 @@ async def main() -> str | None:
         type=int,
         help="the brokers that list all slices in the last phase; default: all; 0 skips it",
     )
+    parser.add_argument(
+        "--output", type=Path, metavar="FILE", help="with --brokers, also write the results as JSON"
+    )
     options = parser.parse_args()
     logging.basicConfig(level=logging.ERROR)
     kubeconfig = os.environ["KUBECONFIG"]
@@ -157,6 +162,8 @@ async def main() -> str | None:
     try:
         await run.run(options.partitions, listing, options.idle)
     finally:
+        if options.output:
+            options.output.write_text(json.dumps(run.values))
         await api.delete_namespace(client, namespace)
         await client.close()
     return "; ".join(run.problems) or None

@@ -23,7 +23,7 @@ def bar_chart(
         system: _KAFKA_COLOR if system.startswith("Kafka") else _COLORS[index % len(_COLORS)]
         for index, system in enumerate(systems)
     }
-    largest = max(value for values in groups.values() for value in values.values()) or 1.0
+    largest = max((value for values in groups.values() for value in values.values()), default=0) or 1.0
     parts = [_text(0, 18, title, 'font-size="15" font-weight="600"')]
     x = 0
     for system, color in colors.items():

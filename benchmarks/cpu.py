@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
 from benchmarks import processes
-from benchmarks.clusters import BROKERS, Cluster
+from benchmarks.clusters import Cluster
 from benchmarks.systems import Broker, BrokerFailedError
 
 
@@ -32,7 +32,7 @@ def of_broker(broker: Broker) -> AbstractContextManager[CpuUse]:
 
 def of_cluster(cluster: Cluster) -> AbstractContextManager[CpuUse]:
     """Measure each broker of a cluster. Raises BrokerFailedError if one of them restarts."""
-    return _measure(cluster, lambda: [cluster.pids_of(broker) for broker in range(BROKERS)])
+    return _measure(cluster, lambda: [cluster.pids_of(broker) for broker in range(cluster.size)])
 
 
 @contextmanager

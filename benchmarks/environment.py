@@ -12,10 +12,11 @@ from pathlib import Path
 
 from confluent_kafka import libversion
 
+import strandline
 import strandline_broker
 from benchmarks.earlier import SCANNER_FORM
 from benchmarks.kafka_jars import KAFKA_VERSION, REPOSITORY
-from benchmarks.results import Run
+from benchmarks.results import MODIFIED, Run
 from strandline_broker.compiled.form import FORM
 
 _NOT_A_DISK = {"tmpfs", "ramfs", "overlay"}
@@ -28,7 +29,16 @@ class NotADiskError(Exception):
 def this_run(command: str, directory: Path) -> Run:
     """Return the origin of values that `command` measures now, with its data in `directory`."""
     today = datetime.datetime.now(datetime.UTC).date().isoformat()
-    return Run(today, commit(), command, describe(directory), FORM, platform.python_version(), KAFKA_VERSION)
+    return Run(
+        today,
+        commit(),
+        command,
+        describe(directory),
+        FORM,
+        platform.python_version(),
+        KAFKA_VERSION,
+        strandline.__version__,
+    )
 
 
 def describe(directory: Path) -> str:
@@ -46,7 +56,7 @@ def commit() -> str:
     measured = ["broker", "cli", "cluster", "library", "operator", "tiered", "benchmarks/*.py"]
     changes = _git("status", "--porcelain", "--", *measured)
     is_modified = bool(changes) or not _is_working_tree_installed()
-    return (_git("rev-parse", "--short", "HEAD") or "unknown") + (" (modified)" if is_modified else "")
+    return (_git("rev-parse", "--short=8", "HEAD") or "unknown") + (MODIFIED if is_modified else "")
 
 
 def _is_working_tree_installed() -> bool:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 import os
 import statistics
+import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any, TypeVar, cast
 
 from benchmarks.clusters import BROKERS, Cluster, KafkaCluster, StrandlineCluster
 from benchmarks.tls_listener import TlsListener
 
+T = TypeVar("T")
 Values = dict[str, float]
 """Measured values by `Row.key`. A value that could not be measured is omitted."""
 
@@ -60,20 +63,29 @@ class Row:
     unit: str
 
 
-@dataclass(frozen=True, slots=True)
-class Chart:
-    """A bar chart of rows that have the same unit."""
+class SharedClusters:
+    """Keeps clusters running from one measurement to the next, so that Kafka warms up only once."""
 
-    title: str
-    keys: tuple[str, ...]
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace = workspace
+        self._stack = ExitStack()
+        self._running: dict[object, Any] = {}
 
+    def ensure_running(self, start: Callable[[Workspace], AbstractContextManager[T]]) -> T:
+        """Return the cluster that `start` runs. Only the first call starts it."""
+        if start not in self._running:
+            directory = Path(
+                self._stack.enter_context(tempfile.TemporaryDirectory(dir=self._workspace.directory))
+            )
+            self._running[start] = self._stack.enter_context(
+                start(replace(self._workspace, directory=directory))
+            )
+        return cast("T", self._running[start])
 
-@dataclass(frozen=True, slots=True)
-class Chapter:
-    """A heading and an introduction that consecutive experiments share."""
-
-    title: str
-    introduction: str
+    def close(self) -> None:
+        """Stop the clusters, and delete their data."""
+        self._running.clear()
+        self._stack.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +97,11 @@ class Workspace:
     """Whether loads are cut to a tenth, to check that everything runs."""
     build: Path | None = None
     """The virtual environment whose Strandline `new_cluster` runs. None selects that of this interpreter."""
+    shared: SharedClusters | None = None
+
+    def share(self, start: Callable[[Workspace], AbstractContextManager[T]]) -> AbstractContextManager[T]:
+        """Run a cluster for a block. If the runner shares clusters, it keeps running afterwards."""
+        return nullcontext(self.shared.ensure_running(start)) if self.shared else start(self)
 
     def scaled(self, amount: int) -> int:
         """Return the size of a load for this run."""
@@ -144,20 +161,22 @@ class Workspace:
 
 @dataclass(frozen=True, slots=True)
 class Experiment:
-    """One section of the page: the method, the table, and the function that measures one column."""
+    """A method, the rows of its table, and the function that measures one column."""
 
     name: str
     title: str
     method: str
     rows: tuple[Row, ...]
     measure: Callable[[System, Workspace], Values] | None = None
-    """None if another command records the values."""
+    """None if another command measures the values."""
     suites: Mapping[str, tuple[System, ...]] = field(default_factory=dict)
     """The systems that each suite of `benchmarks.run` measures."""
-    charts: tuple[Chart, ...] = ()
     passes: int = 1
     """How often each Strandline system is measured. Every second pass reverses the order, which cancels a drift."""
-    chapter: Chapter | None = None
+    shares_kafka: bool = False
+    """Whether the experiment uses `benchmarks.warm_kafka`. The runner stops that cluster before any other experiment."""
+    limit_s: int = 0
+    """The time after which the runner abandons one column, or 0 for no limit."""
 
 
 def medians(rounds: Sequence[Values]) -> Values:

@@ -1,4 +1,4 @@
-"""Compares `strandline.read` with a confluent-kafka loop, and measures exports. docs/benchmarks.md describes the method."""
+"""Compares `strandline.read` with a confluent-kafka loop, and measures exports. It prints the method too."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 from tests.harness.schema_registry import FakeRegistry
 
-from benchmarks import cpu, environment, page, processes, results
+from benchmarks import cpu, processes, report
 from benchmarks.experiment import Values
 from benchmarks.experiments.export import BATCH_RECORDS, EXPERIMENT, PARTITIONS, RECORDS
 from benchmarks.export_loads import LOADS, Encode, order
@@ -169,29 +169,20 @@ def measure(directory: Path, loads: Sequence[str], records: int, *, with_exports
 
 
 def main() -> None:
-    """Print the table, and record it in the results file unless an option changes the method."""
+    """Print the table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.export", description=__doc__)
     parser.add_argument("--only", action="append", choices=LOADS, help="measure this load; repeatable")
-    parser.add_argument("--records", type=int, help="check with this many records, and record nothing")
-    parser.add_argument(
-        "--no-exports", action="store_true", help="only compare the readers, and record nothing"
-    )
+    parser.add_argument("--records", type=int, help="check with this many records")
+    parser.add_argument("--no-exports", action="store_true", help="only compare the readers")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Unwinding stops the broker.
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
-    run = environment.this_run(parser.prog, cache)
-    is_recorded = options.records is None and not options.no_exports
-    if is_recorded:
-        results.require_compiled(run)
     records = (options.records or RECORDS) // PARTITIONS * PARTITIONS
     with tempfile.TemporaryDirectory(prefix="export-", dir=cache) as directory:
         loads = options.only or list(LOADS)
         measured = measure(Path(directory), loads, records, with_exports=not options.no_exports)
-    columns = {load: results.Column(run, values) for load, values in measured.items()}
-    print(page.table(EXPERIMENT, columns))
-    if is_recorded:
-        results.record({EXPERIMENT.name: columns})
+    print(report.section(EXPERIMENT, measured))
 
 
 if __name__ == "__main__":

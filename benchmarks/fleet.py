@@ -86,6 +86,8 @@ class Run:
         self._processes: dict[str, BaseProcess] = {}
         self._declared_dead: set[int] = set()
         self.problems: list[str] = []
+        self.values: dict[str, float] = {}
+        """The results of the finished phases, for `benchmarks.experiments.api_server`."""
 
     async def run(self, partitions: int, listing: int, idle_s: float) -> None:
         """Print a table with one row for each phase. The start of `listing` brokers takes longest, so it comes last."""
@@ -94,7 +96,7 @@ class Run:
         tasks: list[asyncio.Task[None]] = []
         print(f"| {' | '.join(_COLUMNS)} |\n{'|---' * len(_COLUMNS)}|", flush=True)
         try:
-            async with self._phase(f"acquire {size} Leases and start the controller"):
+            async with self._phase("acquire", f"acquire {size} Leases and start the controller"):
                 self._processes["leases"] = spawn("leases", self._fleet, self._counters["leases"])
                 await self._until(lambda: self._counters["leases"].started == size)
                 await self._create(new_object(CLUSTER, CLUSTER_NAME, {"replicas": size}))
@@ -105,16 +107,20 @@ class Run:
             if self.problems:
                 return
             tasks.append(asyncio.create_task(self._note_deaths()))
-            async with self._phase(f"create {partitions:,} partitions"):
+            async with self._phase("create", f"create {partitions:,} partitions"):
                 await self._create_topics(partitions // SLICE_SIZE)
             if self.problems:
                 return
-            await self._start(f"connect {size} brokers, of which {REAL_VIEWS} list all slices", REAL_VIEWS)
-            async with self._phase("idle"):
+            await self._start(
+                "connect", f"connect {size} brokers, of which {REAL_VIEWS} list all slices", REAL_VIEWS
+            )
+            async with self._phase("idle", "idle"):
                 await asyncio.sleep(idle_s)
             await self._fail(size // 2)
             if listing:
-                await self._start(f"start {size} brokers again, of which {listing} list all slices", listing)
+                await self._start(
+                    "start", f"start {size} brokers again, of which {listing} list all slices", listing
+                )
             self._check_survivors()
             print(f"Lists of all slices by the real views: {self._counters['watches'].slice_lists}.")
         finally:
@@ -163,7 +169,7 @@ class Run:
         await self._create_all(new_object(TOPIC, f"topic-{number}", spec) for number in range(1, count))
         await self._until(lambda: sum(bool(topic.status) for topic in view.topic_objects()) == count)
 
-    async def _start(self, name: str, listing: int) -> None:
+    async def _start(self, key: str, name: str, listing: int) -> None:
         """Start the watches of all brokers, after stopping any that run."""
         probed, watches = self._controller.view.probed_slice, self._counters["watches"]
         fleet = self._fleet._replace(listing=listing, probed=probed.name if probed is not None else "")
@@ -172,7 +178,7 @@ class Run:
             former.join()
             fleet = fleet._replace(failed=self._shared.RawValue("i", -1))
         watches.started = 0
-        async with self._phase(f"{name}, {STARTING_AT_ONCE} at a time"):
+        async with self._phase(key, f"{name}, {STARTING_AT_ONCE} at a time"):
             self._processes["watches"] = spawn("watches", fleet, watches)
             began = time.monotonic()
             while watches.started < fleet.size:
@@ -202,11 +208,12 @@ class Run:
 
         view.on_change(note)
         elected = "not all"
-        async with self._phase("a broker fails"):
+        async with self._phase("failure", "a broker fails"):
             self._fleet.failed.value = broker_id
             await self._until(lambda: not waiting)
             last_write_at = time.monotonic()
             elected = f"{last_write_at - began:.1f} s"
+            self.values["elections_s"] = last_write_at - began
             await self._until(lambda: time.monotonic() > last_write_at + 5)
         slices = len(view.objects(PARTITION_SET))
         share = len(set(changed)) / slices
@@ -231,6 +238,7 @@ class Run:
             for state in part.partitions:
                 self._declared_dead |= set(state.replicas).difference(state.isr_ids)
         print(f"\nLive brokers declared dead: {self._count_wrongly_dead()}.", flush=True)
+        self.values["wrongly_dead"] = self._count_wrongly_dead()
         if self._count_wrongly_dead():
             self.problems.append("live brokers were declared dead")
 
@@ -249,7 +257,7 @@ class Run:
         return [time.monotonic(), *counts, server_cpu_s(), time.process_time(), brokers_cpu_s]
 
     @contextlib.asynccontextmanager
-    async def _phase(self, name: str) -> AsyncIterator[None]:
+    async def _phase(self, key: str, name: str) -> AsyncIterator[None]:
         before = self._totals()
         try:
             async with asyncio.timeout(min(self._phase_limit_s, self._deadline - time.monotonic())):
@@ -261,6 +269,14 @@ class Run:
         seconds, requests, failures, size, *cpu_s = (
             after - earlier for after, earlier in zip(self._totals(), before, strict=True)
         )
+        if name not in self.problems:
+            self.values |= {
+                f"{key}_s": seconds,
+                f"{key}_requests_per_s": requests / seconds,
+                f"{key}_mb_per_s": size / 1e6 / seconds,
+                f"{key}_cores": cpu_s[0] / seconds,
+            }
+        self.values["failed_requests"] = self.values.get("failed_requests", 0) + failures
         cells = [name, f"{seconds:.0f}", f"{requests:,}", f"{failures:,}", f"{size / 1e6:,.0f}"]
         cells += [*(f"{used_s:.0f}" for used_s in cpu_s), str(self._count_wrongly_dead())]
         print(f"| {' | '.join(cells)} |", flush=True)

@@ -1,4 +1,4 @@
-"""Drives `benchmarks/kafka/Services.java`, which responds to each input line with one output line."""
+"""Drives the Java programs in `benchmarks/kafka`, which respond to each input line with one output line."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from benchmarks.experiment import Values, percentile
 from benchmarks.kafka_jars import TOOLS, compile_program, java_command
 from benchmarks.load import LoadError
 
-# The optimizing compiler would compete with the brokers for minutes, so it compiles only the ciphers. Without it, they do
-# not use the processor's AES instructions, and TLS costs the clients over 30 s/GB.
+# The optimizing compiler would compete with the brokers for minutes, so it compiles only ciphers and checksums. Without
+# it, they do not use the processor's instructions, and TLS costs the clients over 30 s/GB.
 _COMPILER = (
     "-XX:+UnlockDiagnosticVMOptions",
     f"-XX:CompilerDirectivesFile={TOOLS.with_name('compiler.json')}",
@@ -39,8 +39,8 @@ class Shape(NamedTuple):
     value_bytes: int = 500
 
 
-class Services:
-    """Running producers and stable consumer groups. See Services.java."""
+class Program:
+    """A running Java program."""
 
     def __init__(self, process: subprocess.Popen[str], errors: IO[str]) -> None:
         """Wait until the clients are ready. Raises LoadError."""
@@ -49,6 +49,27 @@ class Services:
         self._errors = errors
         self._read_line()
 
+    def request(self, *words: object) -> str:
+        """Send one line, and return the response. Raises LoadError."""
+        if self._process.poll() is None:
+            print(*words, file=self._process.stdin, flush=True)
+        return self._read_line()
+
+    def _read_line(self) -> str:
+        assert self._process.stdout is not None
+        if line := self._process.stdout.readline():
+            return str(line)
+        self._errors.seek(0)
+        raise LoadError(f"the Java clients exited with {self._process.wait()}: {self._errors.read()[-3000:]}")
+
+
+class Services:
+    """Running producers and stable consumer groups. See Services.java."""
+
+    def __init__(self, program: Program) -> None:
+        self.pid = program.pid
+        self._program = program
+
     def send(self, records: int, per_s: int, cluster_index: int = 0) -> Values:
         """Send records, wait until every group has them, and return the end-to-end latency. Raises LoadError."""
         latencies_ms = self.deliver(records, per_s, cluster_index)
@@ -56,16 +77,7 @@ class Services:
 
     def deliver(self, records: int, per_s: int, cluster_index: int = 0) -> list[float]:
         """Like `send`, but return the latency of each delivery in milliseconds, in the order of arrival."""
-        if self._process.poll() is None:
-            print(cluster_index, records, per_s, file=self._process.stdin, flush=True)
-        return [int(word) / 1000 for word in self._read_line().split()]
-
-    def _read_line(self) -> str:
-        assert self._process.stdout is not None
-        if line := self._process.stdout.readline():
-            return str(line)
-        self._errors.seek(0)
-        raise LoadError(f"Services.java exited with {self._process.wait()}: {self._errors.read()[-3000:]}")
+        return [int(word) / 1000 for word in self._program.request(cluster_index, records, per_s).split()]
 
 
 @contextmanager
@@ -74,14 +86,21 @@ def services(bootstrap: str, topic: str, shape: Shape, certificate: Path | None 
 
     `bootstrap` may name several clusters, separated by semicolons. Their clients share one JVM.
     """
-    compile_program(TOOLS.with_name("Services.java"))
     arguments = [bootstrap, topic, *map(str, shape), *([str(certificate)] if certificate else [])]
-    command, pipe = java_command("Services", arguments, jvm=_JVM), subprocess.PIPE
+    with running("Services", arguments) as program:
+        yield Services(program)
+
+
+@contextmanager
+def running(main_class: str, arguments: list[str]) -> Iterator[Program]:
+    """Compile a program, and run it for the duration of the block."""
+    compile_program(TOOLS.with_name(f"{main_class}.java"))
+    command, pipe = java_command(main_class, arguments, jvm=_JVM), subprocess.PIPE
     with (
         tempfile.TemporaryFile("w+") as errors,
         subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=errors, text=True) as process,
     ):
         try:
-            yield Services(process, errors)
+            yield Program(process, errors)
         finally:
             process.kill()

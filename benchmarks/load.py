@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-from benchmarks.login import Login
-
+Settings = Mapping[str, str | int | bool]
+"""Settings of librdkafka that override those of a load."""
 RECORD_BYTES = 1024
 _IDLE_TIMEOUT_S = 60.0
 _CHUNK = 256  # consecutive records per partition
@@ -45,12 +45,13 @@ def produce(
     partitions: Sequence[int],
     records: int,
     batch_bytes: int,
-    login: Login | None = None,
+    settings: Settings | None = None,
+    pool: Sequence[bytes] = (),
 ) -> Moved:
     """Produce round-robin with acks=all, in batches of `batch_bytes`, and wait for all acknowledgements.
 
     A long linger time fills every batch. Explicit partitions exclude the cost and the randomness of a partitioner. Raises
-    LoadError if a record is rejected or nothing is acknowledged for a minute.
+    LoadError if a record is rejected or nothing is acknowledged for a minute. `pool` replaces the default values.
     """
     problems: list[KafkaError] = []
     producer = Producer(
@@ -66,17 +67,17 @@ def produce(
             "compression.type": "none",
             "message.timeout.ms": 120_000,
             "error_cb": problems.append,
-            **(login.properties if login is not None else {}),
+            **(settings or {}),
         }
     )
-    pool = values()
+    pool = pool or values()
     sent = 0
     began = time.perf_counter()
     while sent < records:
         count = min(_CHUNK, records - sent)
         partition = partitions[sent // _CHUNK % len(partitions)]
         for offset in range(sent, sent + count):
-            _enqueue(producer, topic, pool[offset % _POOL], partition)
+            _enqueue(producer, topic, pool[offset % len(pool)], partition)
         sent += count
         producer.poll(0)
     left = producer.flush(_IDLE_TIMEOUT_S)
@@ -147,13 +148,13 @@ def end_offsets(bootstrap: str, topic: str, partitions: Sequence[int]) -> list[i
 
 
 def fetch(
-    bootstrap: str, topic: str, partitions: Sequence[int], records: int, login: Login | None = None
+    bootstrap: str, topic: str, partitions: Sequence[int], records: int, settings: Settings | None = None
 ) -> Moved:
     """Read the first `records` records of a topic with librdkafka's default fetch sizes.
 
     Raises LoadError after an error response, or after a minute without records.
     """
-    consumer = _consumer(bootstrap, login)
+    consumer = _consumer(bootstrap, settings)
     seen = value_bytes = 0
     began = time.perf_counter()
     try:
@@ -175,7 +176,7 @@ def fetch(
     return Moved(seen, value_bytes, elapsed_s)
 
 
-def _consumer(bootstrap: str, login: Login | None = None) -> Consumer:
+def _consumer(bootstrap: str, settings: Settings | None = None) -> Consumer:
     # The consumer never joins the group, but librdkafka requires a group id.
     return Consumer(
         {
@@ -183,6 +184,6 @@ def _consumer(bootstrap: str, login: Login | None = None) -> Consumer:
             "group.id": "strandline-benchmark",
             "enable.auto.commit": False,
             "auto.offset.reset": "error",
-            **(login.properties if login is not None else {}),
+            **(settings or {}),
         }
     )

@@ -1,4 +1,4 @@
-"""Compares the CPU per GB of `strandline mirror run` and MirrorMaker 2. docs/benchmarks.md describes the method."""
+"""Compares the CPU per GB of `strandline mirror run` and MirrorMaker 2. It prints the method too."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pathlib import Path
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
-from benchmarks import environment, page, processes, results
+from benchmarks import processes, report
 from benchmarks.experiment import Values
 from benchmarks.experiments.mirror import EXPERIMENT, PARTITIONS, RECORD_BYTES
 from benchmarks.kafka_jars import REPOSITORY, java_command
@@ -156,23 +156,16 @@ def compare(directory: Path, records: int) -> dict[str, Values]:
 
 
 def main() -> None:
-    """Print the table, and record it in the results file."""
+    """Print the table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.mirror", description=__doc__)
-    parser.add_argument("--records", type=int, help="check with a backlog of this size, and record nothing")
+    parser.add_argument("--records", type=int, help="check with a backlog of this size")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Unwinding stops the brokers.
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
-    run = environment.this_run(parser.prog, cache)
-    is_recorded = options.records is None
-    if is_recorded:
-        results.require_compiled(run)
     with tempfile.TemporaryDirectory(prefix="mirror-", dir=cache) as directory:
         measured = compare(Path(directory), options.records or RECORDS)
-    columns = {label: results.Column(run, values) for label, values in measured.items()}
-    print(page.table(EXPERIMENT, columns))
-    if is_recorded:
-        results.record({EXPERIMENT.name: columns})
+    print(report.section(EXPERIMENT, measured))
 
 
 if __name__ == "__main__":

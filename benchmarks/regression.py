@@ -17,10 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import batch_load, earlier, load, processes, raw_client, requests, topics
+from benchmarks import batch_load, deployments, earlier, load, processes, raw_client, requests, topics
 from benchmarks.cluster_view import topic_of
 from benchmarks.clusters import BROKERS, StrandlineCluster
-from benchmarks.experiments import cloud
 from benchmarks.systems import HOST
 
 _PAIRS = 12
@@ -91,10 +90,10 @@ def _cluster(setup: _Setup, size: int) -> Iterator[StrandlineCluster]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="regression-")))
         with earlier.running_from(setup.tree):
-            config = cloud.production_settings(setup.build) if setup.has_slow_volumes else {}
+            config = deployments.production_settings(setup.build) if setup.has_slow_volumes else {}
             cluster = StrandlineCluster(directory, "Strandline", setup.flush, config, (), size, setup.build)
             if setup.has_slow_volumes:
-                stack.enter_context(cloud.running_on_slow_volumes(cluster, directory))
+                stack.enter_context(deployments.running_on_slow_volumes(cluster, directory))
             else:
                 stack.callback(cluster.discard)
                 cluster.start()

@@ -9,6 +9,8 @@ from pathlib import Path
 from benchmarks.experiment import Values
 
 PATH = Path(__file__).resolve().with_name("results.json")
+MODIFIED = " (modified)"
+"""Follows the commit of a run whose code differs from that commit."""
 _SIGNIFICANT_DIGITS = 4
 
 
@@ -23,8 +25,9 @@ class Run:
     form: str
     """Whether the broker's hot modules were "compiled" or "uncompiled"."""
     python_version: str
-    kafka_version: str = "4.2.0"
-    """The release in Kafka's columns. Runs that do not name it used the default."""
+    kafka_version: str
+    version: str
+    """The version of Strandline."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,28 +51,38 @@ def load(path: Path = PATH) -> Results:
     }
 
 
-def require_compiled(run: Run) -> None:
-    """Exit with a message unless the run may be recorded. A command calls this before it spends time on measuring."""
+def require_publishable(run: Run) -> None:
+    """Exit with a message unless the run's values may be published. The runner calls this before it measures."""
     if run.form != "compiled":
+        raise SystemExit("only results of the compiled form are published; use `make bench`, or --no-record")
+    if run.commit.endswith(MODIFIED):
         raise SystemExit(
-            "only results of the compiled form are recorded, and this installation is uncompiled; use the Python of "
-            "`make bench`, or an option that records nothing (see --help)"
+            "only results of a commit are published; commit and run `make bench`, or use --no-record"
         )
+    if "--quick" in run.command.split():
+        raise SystemExit("results of --quick are not published; run `make bench`")
+
+
+def common_run(results: Results) -> Run | None:
+    """Return a run that describes all results, or None if there are none. Exits if they do not belong on one page."""
+    columns_by_setup: dict[str, list[str]] = {}
+    run = None
+    for name, columns in results.items():
+        for label, column in columns.items():
+            run = column.run
+            require_publishable(run)
+            columns_by_setup.setdefault(f"{run.commit} on {run.machine}", []).append(f"{name} ({label})")
+    if len(columns_by_setup) > 1:
+        listed = "".join(f"\n  {setup}: {', '.join(names)}" for setup, names in columns_by_setup.items())
+        raise SystemExit(f"{PATH.name} mixes commits or machines; measure the older columns again:{listed}")
+    return run
 
 
 def record(measured: Results, path: Path = PATH) -> None:
-    """Replace the measured columns. Their tables lose the columns of other machines and forms, which are not comparable."""
-    results = load(path)
+    """Replace the measured columns, and keep the others, so that an interrupted run can be resumed."""
+    results = load(path) if path.exists() else {}
     for name, columns in measured.items():
-        for column in columns.values():
-            require_compiled(column.run)
-        setups = {(column.run.machine, column.run.form) for column in columns.values()}
-        kept = {
-            label: old
-            for label, old in results.get(name, {}).items()
-            if (old.run.machine, old.run.form) in setups
-        }
-        results[name] = kept | columns
+        results.setdefault(name, {}).update(columns)
     stored = {
         name: {label: _to_json(column) for label, column in columns.items()}
         for name, columns in results.items()

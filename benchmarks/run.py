@@ -1,7 +1,7 @@
-"""Runs the benchmarks, prints their tables, and records the values in benchmarks/results.json.
+"""Runs the benchmarks and prints their tables. benchmarks/README.md lists the experiments.
 
-Each system is measured alone, on a new cluster, and is recorded as soon as it is finished.
-docs/benchmarks.md describes the experiments.
+The suite `page` is recorded in benchmarks/results.json, each column as soon as it is finished. After a failure, --only and
+--system repeat a part of it.
 """
 
 from __future__ import annotations
@@ -16,17 +16,25 @@ import tempfile
 import time
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import earlier, environment, page, results
-from benchmarks.experiment import Experiment, IncompleteError, System, Values, Workspace, medians
+from benchmarks import earlier, environment, report, results
+from benchmarks.experiment import (
+    Experiment,
+    IncompleteError,
+    SharedClusters,
+    System,
+    Values,
+    Workspace,
+    medians,
+)
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
 
-_SUITES = ("main", "kafka", "disturbances", "cloud", "partitions")
-_NEEDED_BYTES = 30_000_000_000
+_SUITES = ("page", "main", "kafka", "disturbances", "partitions")
+_PAGE_BYTES, _OTHER_SUITES_BYTES = 15_000_000_000, 30_000_000_000
 
 Plan = list[tuple[Experiment, System]]
 
@@ -44,37 +52,45 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(
         signal.SIGTERM, lambda *_: sys.exit(143)
     )  # Unwinding stops the brokers and deletes their data.
-    plan = plan_run(options.suite or ["main"], options.only, options.system)
+    plan = plan_run(options.suite or ["page"], options.only, options.system)
     if not plan:
         print("these options select no measurement; --suite chooses another set", file=sys.stderr)
         return 2
+    is_page = options.suite in (None, ["page"])
+    needed_bytes = _PAGE_BYTES if is_page else _OTHER_SUITES_BYTES
     options.dir.mkdir(parents=True, exist_ok=True)
     try:
         environment.require_disk(options.dir)
-        environment.require_space(options.dir, _NEEDED_BYTES // (10 if options.quick else 1))
+        environment.require_space(options.dir, needed_bytes // (10 if options.quick else 1))
         if any(system.is_kafka for _, system in plan):
             ensure_jars()
     except (environment.NotADiskError, KafkaUnavailableError) as error:
         print(error, file=sys.stderr)
         return 2
     run = environment.this_run(shlex.join(["python", "-m", "benchmarks.run", *arguments]), options.dir)
-    is_recorded = not (options.quick or options.commit or options.passes or options.no_record)
-    if is_recorded:
-        results.require_compiled(run)
-    measured: results.Results = {}
-    failures = 0
+    is_published = is_page and not (
+        options.quick or options.commit or options.passes or options.no_record or options.output
+    )
+    if is_published:
+        results.require_publishable(run)
+    output = results.PATH if is_published else options.output
+    measured: dict[str, dict[str, Values]] = {}
+    failures = []
     for experiment, system, outcome in _measure_all(plan, options):
-        failures += outcome.has_failed
+        if outcome.has_failed:
+            failures.append(shlex.join(["--only", experiment.name, "--system", system.label]))
         if outcome.values:
             column = results.Column(run, outcome.values)
-            measured.setdefault(experiment.name, {})[system.label] = column
-            if is_recorded:
-                results.record({experiment.name: {system.label: column}})
+            measured.setdefault(experiment.name, {})[system.label] = outcome.values
+            if output:
+                results.record({experiment.name: {system.label: column}}, output)
     form = "uncompiled" if options.commit else run.form
     print(f"\n{options.commit or run.commit}, {form} form, on {run.machine}")
     for experiment in EXPERIMENTS:
         if experiment.name in measured:
-            print(f"\n## {experiment.title}\n\n{page.table(experiment, measured[experiment.name])}")
+            print(f"\n{report.section(experiment, measured[experiment.name])}")
+    for selection in failures:
+        print(f"FAILED; repeat it with {selection}", file=sys.stderr)
     return 1 if failures else 0
 
 
@@ -111,10 +127,13 @@ def _measure_all(plan: Plan, options: argparse.Namespace) -> Iterator[tuple[Expe
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=options.dir)))
         if options.commit:
             stack.enter_context(earlier.running_from(stack.enter_context(earlier.checkout(options.commit))))
+        shared = stack.enter_context(closing(SharedClusters(Workspace(root, options.quick))))
         for number, (experiment, system) in enumerate(order):
             outcomes = passes.setdefault((experiment.name, system), [])
             outcomes.append(
-                measure_once(experiment, system, Workspace(root / str(number), quick=options.quick))
+                measure_once(
+                    experiment, system, Workspace(root / str(number), quick=options.quick, shared=shared)
+                )
             )
             if len(outcomes) == order.count((experiment, system)):
                 values = medians([outcome.values for outcome in outcomes])
@@ -126,7 +145,10 @@ def measure_once(experiment: Experiment, system: System, workspace: Workspace) -
     assert experiment.measure is not None
     began = time.monotonic()
     try:
-        outcome = Outcome(experiment.measure(system, workspace), has_failed=False)
+        if workspace.shared and not experiment.shares_kafka:
+            workspace.shared.close()
+        with _time_limit(experiment.limit_s):
+            outcome = Outcome(experiment.measure(system, workspace), has_failed=False)
         status = "finished" if outcome.values else "SKIPPED, not configured,"
     except Exception as error:  # noqa: BLE001 - one failure must not cost the other measurements
         traceback.print_exc()
@@ -139,10 +161,28 @@ def measure_once(experiment: Experiment, system: System, workspace: Workspace) -
     return outcome
 
 
+@contextmanager
+def _time_limit(limit_s: int) -> Iterator[None]:
+    """Raise RuntimeError in the block after this time. A TimeoutError would be retried as a network error."""
+
+    def abandon(*_: object) -> None:
+        raise RuntimeError(f"the measurement did not finish within {limit_s} s")
+
+    if not limit_s:
+        yield
+        return
+    signal.signal(signal.SIGALRM, abandon)
+    signal.alarm(limit_s)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.run", description=__doc__)
     names = [experiment.name for experiment in EXPERIMENTS if experiment.measure is not None]
-    parser.add_argument("--suite", action="append", choices=_SUITES, help="default: main; may be repeated")
+    parser.add_argument("--suite", action="append", choices=_SUITES, help="default: page; may be repeated")
     parser.add_argument("--only", action="append", choices=names, help="one experiment; may be repeated")
     parser.add_argument("--system", action="append", metavar="LABEL", help="one column; may be repeated")
     parser.add_argument("--commit", help="measure the source of this commit, and record nothing")
@@ -151,6 +191,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--passes", type=int, help="how often each system is measured; records nothing")
     parser.add_argument("--no-record", action="store_true", help="only print the tables")
+    parser.add_argument("--output", type=Path, metavar="FILE", help="record any run, in this file instead")
     parser.add_argument("--dir", type=Path, default=REPOSITORY / ".cache", help="the brokers' data goes here")
     return parser
 

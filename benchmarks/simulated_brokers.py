@@ -8,24 +8,29 @@ and the watches run in separate processes, so that draining the watches delays n
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import ctypes
 import logging
 import multiprocessing
 import random
 import re
+import ssl
+import uuid
 from collections.abc import AsyncGenerator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import orjson
 
+from strandline_broker.authentication.peer_tls import make_key
 from strandline_broker.membership.lease_keeper import LeaseKeeper
+from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.kubernetes_access import from_kubeconfig
 from strandline_cluster.kubernetes_api import ApiRejection, KubernetesApi, collection_path, selector
 from strandline_cluster.kubernetes_store import KubernetesStore
-from strandline_cluster.model import PARTITION_SET, BrokerLease, BrokerPhase, Endpoint
+from strandline_cluster.model import PARTITION_SET, BrokerLease, BrokerPhase, Endpoint, StorageReport
 from strandline_cluster.store import Unavailable
 from strandline_cluster.view import BROKER_KINDS, ClusterView
 from strandline_cluster.watch_probe import PROBE_INTERVAL_S
@@ -172,17 +177,38 @@ class _ByteCountingView:
         return str(versions[-1].decode()) if versions else version
 
 
+def _healthy_lease(broker_id: int, namespace: str) -> BrokerLease:
+    """Return what a healthy broker with TLS and a bucket announces. Every renewal sends all of it to every broker."""
+    host = f"{CLUSTER_NAME}-{broker_id}.{CLUSTER_NAME}-brokers.{namespace}.svc"
+    pem = make_key(f"broker-{broker_id}").decode()
+    certificate = ssl.PEM_cert_to_DER_cert(pem[pem.index(ssl.PEM_HEADER) :])
+    return BrokerLease(
+        broker_id=broker_id,
+        incarnation=uuid.uuid4().hex,
+        generation=random.randrange(1, 2**53),
+        listeners={"PLAIN": Endpoint(host, 9092), "INTERNAL": Endpoint(host, 9091)},
+        rack=f"zone-{broker_id % RACKS}",
+        state=BrokerPhase.RUNNING,
+        http=Endpoint(host, 8080),
+        storage=StorageReport(bucket="Ready", conditional_writes=True),
+        node=f"node-{broker_id}",
+        obeys_rules=True,
+        transaction_version=EPOCH_PER_TRANSACTION,
+        format_version=FORMAT_VERSION,
+        certificate=base64.b64encode(certificate).decode(),
+        stamp=1,
+        volume_id=uuid.uuid4().hex,
+        default_replication_factor=3,
+        has_waited=True,
+        cluster=CLUSTER_NAME,
+    )
+
+
 async def _keep_leases(fleet: Fleet, counters: Counters) -> None:
     renewals = []
     for broker_id in range(fleet.size):
-        host = f"{CLUSTER_NAME}-{broker_id}.{CLUSTER_NAME}-brokers.{fleet.namespace}.svc"
-        lease = BrokerLease(
-            broker_id, f"{random.getrandbits(128):032x}", random.randrange(1, 2**53),
-            {"PLAIN": Endpoint(host, 9092), "INTERNAL": Endpoint(host, 9091)}, rack=f"zone-{broker_id % RACKS}",
-            node=f"node-{broker_id}", state=BrokerPhase.RUNNING, format_version=FORMAT_VERSION, cluster=CLUSTER_NAME,
-        )  # fmt: skip
         store = KubernetesStore(CountingApi(fleet.kubeconfig, counters), fleet.namespace)
-        keeper = LeaseKeeper(store, lease, on_lost=lambda _: None)
+        keeper = LeaseKeeper(store, _healthy_lease(broker_id, fleet.namespace), on_lost=lambda _: None)
         await keeper.acquire()
         renewals.append(asyncio.create_task(keeper.run()))
         counters.started += 1

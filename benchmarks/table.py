@@ -1,4 +1,4 @@
-"""Measures a Table's writer against `strandline export`, and its commits. docs/benchmarks.md describes the method."""
+"""Measures a Table's writer against `strandline export`, and its commits. It prints the method too."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from typing import Any
 from tests.harness import tables
 from tests.harness.schema_registry import FakeRegistry
 
-from benchmarks import environment, page, results
+from benchmarks import report
 from benchmarks.experiment import Values
 from benchmarks.experiments.export import PARTITIONS
 from benchmarks.experiments.table import COMMIT_EXPERIMENT, COMMITS, EXPERIMENT, RECORDS, WINDOW
@@ -126,23 +126,19 @@ def measure_commits(directory: Path, count: int) -> Values:
 
 
 def main() -> None:
-    """Print the tables, and record them in the results file unless an option changes the method."""
+    """Print the tables."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.table", description=__doc__)
     parser.add_argument(
         "--only", action="append", choices=[*LOADS, _COMMITS], help="measure this; repeatable"
     )
-    parser.add_argument("--records", type=int, help="check with this many records, and record nothing")
-    parser.add_argument("--commits", type=int, help="check with this many commits, and record nothing")
+    parser.add_argument("--records", type=int, help="check with this many records")
+    parser.add_argument("--commits", type=int, help="check with this many commits")
     options = parser.parse_args()
     if options.commits is not None and options.commits < _EARLY_COMMIT:
         parser.error(f"--commits must be at least {_EARLY_COMMIT}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Unwinding stops the broker.
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
-    run = environment.this_run(parser.prog, cache)
-    is_recorded = options.records is None and options.commits is None
-    if is_recorded:
-        results.require_compiled(run)
     chosen, measured = options.only or [*LOADS, _COMMITS], []
     with tempfile.TemporaryDirectory(prefix="table-", dir=cache) as directory:
         if loads := [load for load in chosen if load != _COMMITS]:
@@ -153,10 +149,7 @@ def main() -> None:
                 (COMMIT_EXPERIMENT, {"SQLite": measure_commits(Path(directory), options.commits or COMMITS)})
             )
     for experiment, values_by_label in measured:
-        columns = {label: results.Column(run, values) for label, values in values_by_label.items()}
-        print(page.table(experiment, columns))
-        if is_recorded:
-            results.record({experiment.name: columns})
+        print(report.section(experiment, values_by_label))
 
 
 if __name__ == "__main__":

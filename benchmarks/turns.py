@@ -25,6 +25,11 @@ class Turn(NamedTuple):
     machine_percent: float
     """The busy share of all cores, which includes the clients and the idle clusters."""
 
+    @property
+    def jit_percent(self) -> float:
+        """The JIT share: what JIT compilation adds to the brokers' CPU."""
+        return 100 * self.compiler_cores / self.cores
+
 
 class Ratio(NamedTuple):
     """The CPU of one cluster divided by that of another. `lowest` and `highest` are the ratios of single rounds."""

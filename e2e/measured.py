@@ -1,4 +1,4 @@
-"""Collects the durations that a run measures, prints them at its end, and saves them for `e2e.outputs`."""
+"""Collects the durations that a run measures, prints them at its end, and saves them as JSON."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-# Every measurement that a test may record, in the order of the documentation.
+# Every measurement that a test may record.
 MEASURES = {
     "first-ack": "`kubectl apply` of Cluster and Topic to the first acknowledged record",
     "ready": "`kubectl apply` to all brokers ready",

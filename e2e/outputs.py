@@ -1,7 +1,6 @@
-"""Writes kubectl output for the examples into docs/guides/install.md, and measured times into benchmarks/results.json.
+"""Writes kubectl output for the examples into docs/guides/install.md.
 
-    python -m e2e.outputs              # both; needs the environment and the running operator that E2E_KEEP=1 leaves
-    python -m e2e.outputs --measured   # only the measured times
+`python -m e2e.outputs` needs the environment and the running operator that E2E_KEEP=1 leaves.
 
 Each generated part is between `<!-- printed: NAME -->` and `<!-- end -->`. The examples are applied to a separate
 namespace, `shop`, which is deleted at the end.
@@ -14,15 +13,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from benchmarks import environment as machine
-from benchmarks import results
-from docs import generate
-
 from e2e.demo import Demo
 from e2e.environment import ROOT, Environment, MissingError
 from e2e.installation import EXAMPLES
 from e2e.kube import Kube, is_ready, wait_for
-from e2e.measured import Measured
 
 PAGES = {
     "get-wide": ROOT / "docs" / "guides" / "install.md",
@@ -38,9 +32,7 @@ def main() -> int:
     except MissingError as error:
         print(error, file=sys.stderr)
         return 2
-    parts = {} if "--measured" in sys.argv[1:] else printed(Kube(environment))
-    record_times(Measured(environment.results))
-    for name, part in parts.items():
+    for name, part in printed(Kube(environment)).items():
         PAGES[name].write_text(replaced(PAGES[name].read_text(), name, part))
     return 0
 
@@ -73,14 +65,6 @@ def _examples(kube: Kube) -> Iterator[None]:
 def _block(command: str, kube: Kube) -> str:
     lines = kube.kubectl(*command.split()).strip().splitlines()
     return "\n".join(["```console", f"$ kubectl {command}", *(line.rstrip() for line in lines), "```"])
-
-
-def record_times(measured: Measured) -> None:
-    """Record the times of the last run in the results file, and regenerate the pages."""
-    run = machine.this_run("make e2e-lab", ROOT)
-    values = {name: time.seconds for name, time in measured.times.items()}
-    results.record({"kubernetes": {"Strandline": results.Column(run, values)}})
-    generate.main()
 
 
 def replaced(text: str, name: str, part: str) -> str:

@@ -27,6 +27,7 @@ from benchmarks.systems import HOST
 from benchmarks.tls_listener import TlsListener
 
 JVM_WARM_UP_S = 12
+_JVM_LOAD_WARM_UP_S = 20
 UNDISTURBED_S = 3
 _SETTLE_S = 1
 _SAMPLE_INTERVAL_S = 0.02
@@ -172,6 +173,13 @@ class Testbed:
         time.sleep(_SETTLE_S + self._workspace.seconds(UNDISTURBED_S))
         self._undisturbed = prefixed("undisturbed", self._timings.latency(began, time.monotonic()))
 
+    def warm_up_with_loads(self) -> None:
+        """Start endless loads early on Kafka, so that its JIT compiler has seen them before `measure`."""
+        if self._system.is_kafka:
+            for load in self.loads:
+                load.is_started = True
+            time.sleep(self._workspace.seconds(_JVM_LOAD_WARM_UP_S))
+
     def measure(
         self, limit_s: int, goal: float = float("inf"), progress: Callable[[], int] | None = None
     ) -> Values:
@@ -199,9 +207,10 @@ class Testbed:
         self._running_loads.close()
         values = {key: (after[key] - before[key]) / (ended - began) for key in after}
         values["elapsed_s"] = ended - began
-        if not self._system.is_kafka:  # The main thread runs the event loop.
+        if self._system.is_kafka:
+            values["jit_percent"] = 100 * values["compiler_cores"] / values["cores"]
+        else:  # The main thread runs the event loop.
             values["loop_in_disk_wait"] = states.count("D") / len(states)
-            del values["compiler_cores"]
         return values | self._undisturbed | self._timings.latency(began, ended)
 
 

@@ -1,18 +1,18 @@
-"""The experiments, in the order of docs/benchmarks.md."""
+"""The experiments, in the order in which they run. The most important ones come first."""
 
 from benchmarks.experiments import (
+    api_server,
     cloud,
     cold_reads,
     compacted_uploads,
+    cost_per_gb,
     disturbances,
     export,
     failover,
-    kubernetes,
     large_group,
     mirror,
     one_broker,
     partitions,
-    production,
     restore_points,
     scale_down,
     share_groups,
@@ -20,22 +20,21 @@ from benchmarks.experiments import (
     small_records,
     steady_state,
     table,
-    three_brokers,
     validation,
 )
 
 EXPERIMENTS = (
-    production.EXPERIMENT,
-    side_by_side.EXPERIMENT,
-    *disturbances.EXPERIMENTS,
     cloud.EXPERIMENT,
-    steady_state.EXPERIMENT,
+    side_by_side.EXPERIMENT,
+    cost_per_gb.EXPERIMENT,
+    failover.EXPERIMENT,
+    api_server.EXPERIMENT,
     one_broker.EXPERIMENT,
-    three_brokers.EXPERIMENT,
+    *disturbances.EXPERIMENTS,
+    steady_state.EXPERIMENT,
     small_records.EXPERIMENT,
     validation.EXPERIMENT,
     share_groups.EXPERIMENT,
-    failover.EXPERIMENT,
     scale_down.EXPERIMENT,
     cold_reads.EXPERIMENT,
     compacted_uploads.EXPERIMENT,
@@ -46,5 +45,4 @@ EXPERIMENTS = (
     table.COMMIT_EXPERIMENT,
     partitions.EXPERIMENT,
     large_group.EXPERIMENT,
-    kubernetes.EXPERIMENT,
 )

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import os
 import statistics
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
 
-from benchmarks import cpu, processes
+from benchmarks import cpu, deployments, java_loads, processes, turns, warm_kafka
 from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.demotions import stored_demotion
-from benchmarks.disturbance import slow_volume
-from benchmarks.disturbance.children import wait_until
-from benchmarks.disturbance.slow_volume import Device
+from benchmarks.deployments import Deployment
 from benchmarks.experiment import (
     FSYNC,
     KAFKA,
@@ -29,144 +27,88 @@ from benchmarks.experiment import (
     percentile,
     prefixed,
 )
-from benchmarks.experiments.production import Load, broker_pids, clients_of
-from benchmarks.java_clients import Services, Shape
-from benchmarks.load import LoadError
-from benchmarks.systems import BrokerFailedError, run_to_end
-from benchmarks.tls_listener import TlsListener
+from benchmarks.java_clients import Services
+from benchmarks.java_loads import HEAVY, PEAK, QUIET, STEADY, WIDE, WIDER, Load
 
-_ONE_PRODUCER = Shape(partitions=100, producers=1, groups=1, members=1, value_bytes=1000)
-QUIET = Load("quiet", 100, Shape(partitions=12, producers=5, groups=2, members=2))
-WIDE = Load("wide", 500, _ONE_PRODUCER)
-HEAVY = Load("heavy", 10_000, _ONE_PRODUCER)
-WIDER = Load("wider", 2000, _ONE_PRODUCER._replace(partitions=1000))
-LOADS = (QUIET, WIDE, HEAVY, WIDER)
-"""The loads share a cluster and leave their topics behind, so the one with the most partitions is last."""
+PAGE_LOADS = (QUIET, STEADY, HEAVY, PEAK)
+LOADS = (*PAGE_LOADS, WIDE, WIDER)
 MEASURED_S = 30
 """One period of Linux's writeback."""
 
-_WARM_UP = Load("warm-up", 600, QUIET.shape)
-_WARM_UP_S = 12
-"""A broker creates its journal only after 1,000 slow syncs."""
-_JVM_WARM_UP_S = 330
-_LOAD_WARM_UP_S = 15
+_LOAD_WARM_UP_S, _JVM_LOAD_WARM_UP_S = 10, 15
+_PEAK_WARM_UP_RECORDS = 100_000
+_PEAK_S = 20
+_MAX_PEAK_RECORDS = 1_000_000
+"""The volumes must fit in memory."""
 _KEPT_UP_MS = 1000
-_VOLUME_BYTES = 10 << 30
-"""Large enough for a journal of the default size."""
 _MAX_BYTES_IN_MEMORY = 6 << 30
 """If all replicas together get more bytes, the volumes are stored in files."""
-_WRITEBACK_AGE = Path("/proc/sys/vm/dirty_expire_centisecs")
-_DEFAULT_WRITEBACK_AGE = "3000"
 _POINTS = "*/points/*.point"
-_PRINT_JOURNAL_BYTES = """
-from dataclasses import fields
-from strandline_broker.config.broker import BrokerConfig
-print(*(field.default for field in fields(BrokerConfig) if field.name == "journal_bytes"))
-"""
 
 
 def measure(
     system: System,
     workspace: Workspace,
     *,
-    loads: Sequence[Load] = LOADS,
+    loads: Sequence[Load] = PAGE_LOADS,
     measured_s: int = MEASURED_S,
     point_interval_s: int | None = None,
     after_warm_up: Callable[[], None] | None = None,
 ) -> Values:
-    """Warm a new cluster up, and measure the loads in turn. With `point_interval_s`, Strandline uses a bucket."""
-    tls = TlsListener(workspace.directory, BROKERS)
-    config = {} if system.is_kafka else production_settings(workspace.build)
-    if point_interval_s and not system.is_kafka:
-        config |= {
+    """Measure the loads in turn on one cluster. With `point_interval_s`, Strandline uses a bucket."""
+    measured_s = workspace.seconds(measured_s)
+    warm_up_s = workspace.seconds(_JVM_LOAD_WARM_UP_S if system.is_kafka else _LOAD_WARM_UP_S)
+    bytes_per_s = sum(load.records_per_s * load.shape.value_bytes for load in loads if load != PEAK)
+    in_files = BROKERS * measured_s * bytes_per_s > _MAX_BYTES_IN_MEMORY
+    loads = [
+        load if load == PEAK else load._replace(records_per_s=workspace.scaled(load.records_per_s))
+        for load in loads
+    ]
+    values: Values = {}
+    try:
+        with _deploy(system, workspace, point_interval_s, in_files=in_files) as deployment:
+            if after_warm_up is not None:
+                after_warm_up()
+            for load in loads:
+                with deployments.clients([deployment], load) as clients:
+                    os.sync()
+                    if load == PEAK:
+                        measured = _measure_peak(deployment, clients, workspace)
+                    else:
+                        _run_load(clients, load, warm_up_s)
+                        with _new_restore_points(workspace.directory / deployments.BUCKET) as points:
+                            measured = _measure_load(deployment, clients, load, measured_s)
+                        if point_interval_s:
+                            measured["points"] = len(points)
+                    measured["rss_mb"] = deployment.rss_mb()
+                    values |= prefixed(load.name, measured)
+            if not system.is_kafka:
+                values["demotions"] = _count_demotions(deployment.cluster)
+    except Exception as error:
+        raise IncompleteError(values) from error
+    return values
+
+
+def _deploy(
+    system: System, workspace: Workspace, point_interval_s: int | None, *, in_files: bool
+) -> AbstractContextManager[Deployment]:
+    if system.is_kafka:
+        if in_files:
+            return warm_kafka.running(workspace, in_files=True)
+        return workspace.share(warm_kafka.running)
+    config = {}
+    if point_interval_s:
+        config = {
             "remote.storage.enable": "true",
             "tiering_max_unuploaded_age_ms": str(1000 * point_interval_s),
             "tiering_restore_point_interval_ms": str(1000 * point_interval_s),
         }
-    bucket = workspace.directory / "bucket"
-    cluster = workspace.new_cluster(system, config, tls=tls, options=["--bucket", str(bucket)])
-    measured_s = workspace.seconds(measured_s)
-    warm_up_s = workspace.seconds(_JVM_WARM_UP_S if system.is_kafka else _WARM_UP_S)
-    values: Values = {}
-    stored_bytes = BROKERS * measured_s * sum(load.records_per_s * load.shape.value_bytes for load in loads)
-    in_files = stored_bytes > _MAX_BYTES_IN_MEMORY
-    with (
-        _default_writeback(),
-        running_on_slow_volumes(cluster, workspace.directory, in_files=in_files) as devices,
-    ):
-        try:
-            with clients_of(cluster, tls, _WARM_UP) as clients:
-                _run_load(clients, _WARM_UP, warm_up_s)
-            if after_warm_up is not None:
-                after_warm_up()
-            for load in loads:
-                with clients_of(cluster, tls, load) as clients:
-                    os.sync()
-                    _run_load(clients, load, workspace.seconds(_LOAD_WARM_UP_S))
-                    with _new_restore_points(bucket) as points:
-                        values |= _measure_load(cluster, devices, clients, load, measured_s)
-                if not system.is_kafka:
-                    values[f"{load.name}_demotions"] = _count_demotions(cluster)
-                if point_interval_s:
-                    values[f"{load.name}_points"] = len(points)
-        except (LoadError, BrokerFailedError, OSError) as error:
-            raise IncompleteError(values) from error
-    return values
+    return deployments.on_cloud_volumes(system, workspace, config, in_files=in_files)
 
 
 def _count_demotions(cluster: Cluster) -> int:
     demotion = stored_demotion(cluster.data_directory(0).parents[1])
     return demotion.number if demotion is not None else 0
-
-
-def production_settings(build: Path | None) -> dict[str, str]:
-    """Return the broker's default journal size, which `strandline dev` lowers. An older build has no such setting."""
-    python = str(build / "bin" / "python") if build else sys.executable
-    journal_bytes = run_to_end([python, "-P", "-c", _PRINT_JOURNAL_BYTES]).decode().strip()
-    return {"journal_bytes": journal_bytes} if journal_bytes else {}
-
-
-@contextmanager
-def _default_writeback() -> Iterator[None]:
-    """Let Linux write dirty pages after its default time during the block. The setting applies to the whole machine."""
-    former = _WRITEBACK_AGE.read_text()
-    _WRITEBACK_AGE.write_text(_DEFAULT_WRITEBACK_AGE)
-    try:
-        yield
-    finally:
-        _WRITEBACK_AGE.write_text(former)
-
-
-@contextmanager
-def running_on_slow_volumes(
-    cluster: Cluster, directory: Path, *, in_files: bool = False
-) -> Iterator[list[Device]]:
-    """Run a cluster with a slow volume for each broker, for the duration of the block."""
-    with ExitStack() as stack:
-        devices = []
-        for broker in range(cluster.size):
-            image = directory / f"volume-{broker}.img"
-            volume = slow_volume.mount(
-                image,
-                cluster.data_directory(broker),
-                size_bytes=_VOLUME_BYTES,
-                stored_in=image.with_suffix(".content") if in_files else None,
-            )
-            device = stack.enter_context(volume)
-            device.is_started = True
-            devices.append(device)
-        stack.callback(cluster.discard)
-        cluster.start()
-        stack.callback(_release_volumes, cluster, devices, broker_pids(cluster))
-        yield devices
-
-
-def _release_volumes(cluster: Cluster, devices: Sequence[Device], pids: Sequence[int]) -> None:
-    """Kill the brokers and wait for their exit, because a device must outlive the files that are open on it."""
-    for device in devices:
-        device.is_started = False
-    cluster.discard()
-    wait_until(lambda: all(map(processes.has_exited, pids)), "the brokers' exit")
 
 
 @contextmanager
@@ -193,16 +135,35 @@ def _run_load(clients: Services, load: Load, duration_s: int) -> list[float]:
     return clients.deliver(load.records_per_s * duration_s, load.records_per_s)
 
 
-def _measure_load(
-    cluster: Cluster, devices: Sequence[Device], clients: Services, load: Load, duration_s: int
-) -> Values:
-    brokers = broker_pids(cluster)
+def _measure_peak(deployment: Deployment, clients: Services, workspace: Workspace) -> Values:
+    """Send records that are all due at once, so that the longest latency is the duration of the load."""
+    warm_up = partial(clients.deliver, workspace.scaled(_PEAK_WARM_UP_RECORDS), PEAK.records_per_s)
+    warm_up()
+    trial_ms = warm_up()
+    trial_per_s = 1000 * len(trial_ms) / max(trial_ms)
+    records = min(_MAX_PEAK_RECORDS, round(trial_per_s * workspace.seconds(_PEAK_S)))
+    latencies_ms: list[float] = []
+    total = turns.measure(
+        deployment.pids(), lambda: latencies_ms.extend(clients.deliver(records, PEAK.records_per_s)), 1
+    )
+    elapsed_s = max(latencies_ms) / 1000
+    return {
+        "per_s": records / elapsed_s,
+        "mb_per_s": records * PEAK.shape.value_bytes / 1e6 / elapsed_s,
+        "cores": total.cores / elapsed_s,
+        "jit_percent": total.jit_percent,
+        "machine_percent": total.machine_percent,
+    }
+
+
+def _measure_load(deployment: Deployment, clients: Services, load: Load, duration_s: int) -> Values:
+    cluster, devices, brokers = deployment.cluster, deployment.devices, deployment.pids()
 
     def read_counters() -> Values:
         return {
             "cores": processes.cpu_s_without_compiler(brokers),
-            "compiler_cores": sum(map(processes.compiler_cpu_s, brokers)),
-            "machine_cores": processes.machine_cpu_s(),
+            "compiler_s": sum(map(processes.compiler_cpu_s, brokers)),
+            "machine_percent": 100 * processes.machine_cpu_s() / (os.cpu_count() or 1),
             "iops": statistics.fmean(device.reads + device.writes for device in devices),
             "writes": statistics.fmean(device.writes for device in devices),
         }
@@ -211,17 +172,17 @@ def _measure_load(
         before = read_counters()
         latencies_ms = _run_load(clients, load, duration_s)
         growth = {key: count - before[key] for key, count in read_counters().items()}
-    writes = growth.pop("writes")
+    writes, compiler_s = growth.pop("writes"), growth.pop("compiler_s")
     last_tenth_ms = latencies_ms[-len(latencies_ms) // 10 :]
-    values = {
+    return {
+        "jit_percent": 100 * compiler_s / growth["cores"],
         "p50_ms": percentile(latencies_ms, 50),
         "p99_ms": percentile(latencies_ms, 99),
         "kept_up": float(percentile(last_tenth_ms, 50) < _KEPT_UP_MS),
         **{key: amount / use.elapsed_s for key, amount in growth.items()},
         "writes": writes / (load.records_per_s * duration_s),
-        "journals": sum(any(cluster.data_directory(broker).glob("journal-*")) for broker in range(BROKERS)),
+        "journals": deployments.count_journals(cluster),
     }
-    return prefixed(load.name, values)
 
 
 def _rows(name: str) -> tuple[Row, ...]:
@@ -230,12 +191,12 @@ def _rows(name: str) -> tuple[Row, ...]:
         Row(f"{name}_p99_ms", f"{name}: end-to-end latency p99", "ms"),
         Row(f"{name}_kept_up", f"{name}: kept up", "1 is yes"),
         Row(f"{name}_cores", f"{name}: CPU of three brokers", "cores"),
-        Row(f"{name}_compiler_cores", f"{name}: JIT compilation, not counted", "cores"),
-        Row(f"{name}_machine_cores", f"{name}: CPU of the whole machine", "cores"),
+        Row(f"{name}_jit_percent", f"{name}: JIT share", "%"),
+        Row(f"{name}_machine_percent", f"{name}: load of the machine", "%"),
+        Row(f"{name}_rss_mb", f"{name}: resident memory of a broker", "MB"),
         Row(f"{name}_iops", f"{name}: requests to each volume", "IOPS"),
         Row(f"{name}_writes", f"{name}: writes to each volume", "per record"),
         Row(f"{name}_journals", f"{name}: volumes with a journal", "of 3"),
-        Row(f"{name}_demotions", f"{name}: demotions since the start", "count"),
         Row(f"{name}_points", f"{name}: completed restore points", "count"),
     )
 
@@ -244,27 +205,19 @@ EXPERIMENT = Experiment(
     name="cloud",
     title="Cloud volumes",
     method=(
-        "Three brokers hold three replicas of each partition. Each broker has ext4 on a simulated volume with "
-        f"{1000 * slow_volume.LATENCY_S:.0f} ms per request, {slow_volume.IOPS:,} IOPS and "
-        f"{slow_volume.BYTES_PER_S / 1e6:.0f} MB/s. Clients and replication use TLS, and tiering is off. Java producers "
-        "with default settings send keyed records at random times. Latency runs from the time at which a record is due "
-        "until a consumer group has it, and includes the default `linger.ms=5`."
-        "\n\n"
-        f"In *quiet*, {QUIET.shape.producers} producers together send {QUIET.records_per_s} records of "
-        f"{QUIET.shape.value_bytes} bytes a second to {QUIET.shape.partitions} partitions, and {QUIET.shape.groups} "
-        f"groups read them. The other loads have one producer, one consumer and records of {_ONE_PRODUCER.value_bytes:,} "
-        f"bytes. *wide* sends {WIDE.records_per_s} records a second to {WIDE.shape.partitions} partitions, *heavy* "
-        f"{HEAVY.records_per_s:,} to {HEAVY.shape.partitions}, and *wider* {WIDER.records_per_s:,} to "
-        f"{WIDER.shape.partitions:,}. A system has *kept up* if the median latency of the last tenth of the records is "
-        f"below {_KEPT_UP_MS:,} ms."
-        "\n\n"
-        f"Each column is one run on one cluster, which first warms up for {_WARM_UP_S} s ({_JVM_WARM_UP_S} s on Kafka). "
-        f"Each load runs for {_LOAD_WARM_UP_S} s before it is measured for {MEASURED_S} s. The benchmark sets "
-        "`vm.dirty_expire_centisecs` to Linux's default of 30 s, and restores it afterwards. The whole machine's CPU "
-        "includes the clients and the simulated volumes. If it is near the number of cores, the latency describes the "
-        "machine more than the brokers."
+        "Java producers with default settings send keyed records at random times. Latency runs from the time at which a "
+        "record is due until a consumer group has it, and includes the default `linger.ms=5`. Each load runs for "
+        f"{_LOAD_WARM_UP_S} s ({_JVM_LOAD_WARM_UP_S} s on Kafka), and is then measured for {MEASURED_S} s."
+        f"\n\n{java_loads.describe(QUIET, STEADY, HEAVY)}"
     ),
-    rows=tuple(row for load in LOADS for row in _rows(load.name)),
+    rows=(
+        *(row for load in LOADS for row in _rows(load.name)),
+        Row("peak_per_s", "peak: rate", "records/s"),
+        Row("peak_mb_per_s", "peak: throughput", "MB/s"),
+        Row("demotions", "demotions of slow brokers", "count"),
+    ),
     measure=measure,
-    suites={"cloud": (FSYNC, REPLICATED, KAFKA)},
+    suites={"page": (FSYNC, REPLICATED, KAFKA)},
+    shares_kafka=True,
+    limit_s=900,
 )

@@ -1,4 +1,10 @@
-"""What a heavy load on one broker does to a small, steady client. `benchmarks.disturbance` has the parts."""
+"""What a heavy load on one broker does to a small, steady client. `benchmarks.disturbance` has the parts.
+
+That client is the *bystander*. Its end-to-end latency is measured before the disturbance, and then during it. Unless a
+method says otherwise, there is one broker without TLS. The *slow volume* is a simulated cloud volume.
+
+Kafka warms up only briefly, so a Kafka that has run for hours does better where CPU is the limit.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +16,12 @@ from typing import NamedTuple
 
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
-from benchmarks import processes, requests
-from benchmarks.disturbance import bystander, loads, slow_bucket, slow_volume, storm
+from benchmarks import cpu, processes, requests
+from benchmarks.disturbance import loads, slow_bucket, storm
 from benchmarks.disturbance.children import wait_until
 from benchmarks.disturbance.loads import TOPIC, Flood
-from benchmarks.disturbance.testbed import JVM_WARM_UP_S, UNDISTURBED_S, Testbed
-from benchmarks.experiment import KAFKA, REPLICATED, Chapter, Experiment, Row, System, Values, Workspace
+from benchmarks.disturbance.testbed import Testbed
+from benchmarks.experiment import KAFKA, REPLICATED, Experiment, Row, System, Values, Workspace
 from benchmarks.load import LoadError
 from benchmarks.tiered_broker import TIERED
 from strandline_broker.wire.compression import Compression
@@ -75,6 +81,8 @@ def _measure_flood(testbed: Testbed, flood: Flood, cleanup_policy: str, limit_s:
     testbed.append_to_all(flood.partitions, batch)
     testbed.add_load(partial(loads.produce, flood, testbed.cluster.port(0)))
     testbed.start_bystander()
+    if flood.offered_bytes_per_s == float("inf"):  # CPU is the limit
+        testbed.warm_up_with_loads()
     values = testbed.measure(limit_s)
     return values | {"records_per_s": values["mb_per_s"] * 1e6 / len(batch) * flood.records_per_batch}
 
@@ -124,8 +132,9 @@ def _backfill(stack: ExitStack, system: System, workspace: Workspace) -> Values:
     testbed = Testbed(stack, system, workspace, options=options)
     testbed.start()
     testbed.create_topic(TOPIC, partitions, config=TIERED | {"segment.bytes": str(128 << 20)})
-    backlog = testbed.fill(partitions, size_bytes)
-    _move_to_bucket(testbed, partitions)
+    with cpu.of_cluster(testbed.cluster) as upload:
+        backlog = testbed.fill(partitions, size_bytes)
+        _move_to_bucket(testbed, partitions)
     for consumer in range(consumers):
         offsets = dict.fromkeys(range(partitions), backlog.records_per_partition * consumer // consumers)
         testbed.add_load(partial(loads.consume, testbed.client_config(), offsets))
@@ -137,6 +146,7 @@ def _backfill(stack: ExitStack, system: System, workspace: Workspace) -> Values:
     served_bytes = testbed.completed()
     return values | {
         "slowest_mb_per_s": min(load.completed for load in testbed.loads) / 1e6 / values["elapsed_s"],
+        "upload_s_per_gb": upload.total_s / backlog.value_bytes * 1e9,
         "fetched_per_byte": downloads.size_bytes / served_bytes,
         "gets_per_gb": downloads.requests / served_bytes * 1e9,
         "written_per_byte": (processes.written_bytes(pid) - written_before) / served_bytes,
@@ -163,21 +173,6 @@ def _move_to_bucket(testbed: Testbed, partitions: int) -> None:
         raise
 
 
-_CHAPTER = Chapter(
-    "Disturbances",
-    "These experiments show what a heavy load on one broker does to its other clients. The *bystander* is a librdkafka "
-    f"producer that sends {bystander.RECORDS_PER_S} records a second with `acks=all`, and a consumer that reads them. Its "
-    f"end-to-end latency is measured for {UNDISTURBED_S} s before the disturbance, and then during it. Unless a section "
-    f"says otherwise, there is one broker without TLS, and the disturbance uses {_PARTITIONS} partitions for at most "
-    f"{_LIMIT_S} s. Each column is one run. The producers' throughput counts whole batches."
-    "\n\n"
-    f"**Kafka warms up for only {JVM_WARM_UP_S} s**, in which the bystander sends up to "
-    f"{bystander.WARM_UP_RECORDS_PER_S:,} records a second. Its JIT compiler still competes for the cores, so a Kafka "
-    "that has run for hours does better where CPU is the limit."
-    "\n\n"
-    f"The *slow volume* is ext4 on a simulated device with {slow_volume.BYTES_PER_S / 1e6:.0f} MB/s, "
-    f"{slow_volume.IOPS:,} IOPS and {1000 * slow_volume.LATENCY_S:.0f} ms per request, in one queue for reads and writes.",
-)
 _THROUGHPUT = Row("mb_per_s", "throughput of the disturbance", "MB/s")
 _RATE = Row("records_per_s", "rate of the disturbance", "records/s")
 
@@ -189,6 +184,8 @@ def _experiment(
     scenario: Callable[[ExitStack, System, Workspace], Values],
     own_rows: tuple[Row, ...] = (_THROUGHPUT,),
     systems: tuple[System, ...] = (REPLICATED, KAFKA),
+    *,
+    on_page: tuple[System, ...] = (),
 ) -> Experiment:
     rows = (
         Row("undisturbed_p99_ms", "bystander before: latency p99", "ms"),
@@ -196,7 +193,7 @@ def _experiment(
         Row("p99_ms", "bystander: latency p99", "ms"),
         *own_rows,
         Row("cores", "CPU of the broker", "cores"),
-        Row("compiler_cores", "JIT compilation, not counted", "cores"),
+        Row("jit_percent", "JIT share", "%"),
         Row("loop_in_disk_wait", "the event loop waits for the disk", "share of time"),
     )
 
@@ -205,7 +202,9 @@ def _experiment(
             values = scenario(stack, system, workspace)
         return {row.key: values[row.key] for row in rows if row.key in values}
 
-    return Experiment(name, title, method, rows, measure, {"disturbances": systems}, chapter=_CHAPTER)
+    return Experiment(
+        name, title, method, rows, measure, {"disturbances": systems, "page": on_page}, limit_s=200
+    )
 
 
 EXPERIMENTS = (
@@ -223,6 +222,7 @@ EXPERIMENTS = (
         f"{_OVERLOAD.connections} connections each keep {_OVERLOAD.in_flight} one-record requests in flight.",
         partial(_flood, _OVERLOAD, "delete"),
         (_RATE,),
+        on_page=(REPLICATED, KAFKA),
     ),
     _experiment(
         "overload-deep",
@@ -230,12 +230,14 @@ EXPERIMENTS = (
         f"{_DEEP_OVERLOAD.connections} connections each keep {_DEEP_OVERLOAD.in_flight:,} one-record requests in flight.",
         partial(_flood, _DEEP_OVERLOAD, "delete"),
         (_RATE,),
+        on_page=(REPLICATED, KAFKA),
     ),
     _experiment(
         "replay",
         "Replay from the volume",
         f"{_REPLAY_CONSUMERS} consumers read {_REPLAY_BYTES / 1e9:g} GB from the slow volume, with a cold page cache.",
         partial(_replay, secured=False),
+        on_page=(REPLICATED, KAFKA),
     ),
     _experiment(
         "replay-tls",
@@ -270,6 +272,7 @@ EXPERIMENTS = (
         f"{_LONG_LIMIT_S} s. The kernel allows {_MAX_DIRTY_BYTES >> 20} MiB of dirty pages, about as much as for a pod of "
         "1 GiB, and then blocks the writers. Strandline appends on its event loop, so all clients wait.",
         _dirty,
+        on_page=(REPLICATED, KAFKA),
     ),
     _experiment(
         "backfill",
@@ -283,9 +286,11 @@ EXPERIMENTS = (
             _THROUGHPUT,
             Row("slowest_mb_per_s", "throughput of the slowest consumer", "MB/s"),
             Row("fetched_per_byte", "fetched from the bucket", "bytes per byte served"),
+            Row("upload_s_per_gb", "CPU to receive and upload the records", "s/GB"),
             Row("gets_per_gb", "GET requests", "per GB"),
             Row("written_per_byte", "written to the volume", "bytes per byte served"),
         ),
         tuple(_BACKFILLS),
+        on_page=tuple(system for system, backfill in _BACKFILLS.items() if backfill.consumers == 1),
     ),
 )

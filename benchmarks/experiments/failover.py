@@ -9,7 +9,7 @@ import time
 from benchmarks import processes, topics
 from benchmarks.cluster_view import await_full, topic_of
 from benchmarks.clusters import BROKERS, Cluster
-from benchmarks.experiment import KAFKA, REPLICATED, Experiment, Row, System, Values, Workspace
+from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, Experiment, Row, System, Values, Workspace
 from benchmarks.steady_load import SteadyLoad
 
 _TOPIC = "steady"
@@ -97,5 +97,6 @@ EXPERIMENT = Experiment(
         Row("failed_records", "failed records", "records"),
     ),
     measure=measure,
-    suites={"main": (REPLICATED,), "kafka": (REPLICATED, KAFKA)},
+    suites={"page": (FSYNC,), "kafka": (REPLICATED, KAFKA)},
+    limit_s=400,
 )

@@ -11,7 +11,6 @@ from benchmarks.experiment import (
     FSYNC,
     KAFKA,
     REPLICATED,
-    Chart,
     Experiment,
     Row,
     System,
@@ -57,6 +56,11 @@ def _new_broker(system: System, directory: Path) -> Broker:
 
 def _round(broker: Broker, workspace: Workspace, prefix: str) -> Values:
     records = workspace.scaled(_RECORDS)
+    pids = broker.broker_pids()
+    cpu_before_s, compiler_before_s = (
+        processes.cpu_s_without_compiler(pids),
+        processes.compiler_cpu_s(pids[0]),
+    )
     values = _write_controls(workspace.directory, records * load.RECORD_BYTES)
     values |= prefixed("large", _produce(broker, f"{prefix}-large", records, 1_000_000))
     values |= prefixed("fetch", _fetch(broker, f"{prefix}-large", records))
@@ -68,6 +72,8 @@ def _round(broker: Broker, workspace: Workspace, prefix: str) -> Values:
     if broker.login is None:  # These two clients cannot authenticate.
         values |= prefixed("pipelined", _pipelined(broker, topic, workspace.scaled(_PIPELINED_REQUESTS)))
         values |= prefixed("commit", _transactions(broker, topic, workspace.scaled(_TRANSACTIONS)))
+    compiler_s = processes.compiler_cpu_s(pids[0]) - compiler_before_s
+    values["jit_percent"] = 100 * compiler_s / (processes.cpu_s_without_compiler(pids) - cpu_before_s)
     return values
 
 
@@ -80,12 +86,16 @@ def _create(broker: Broker, topic: str) -> str:
     return topic
 
 
+def _settings(broker: Broker) -> load.Settings:
+    return broker.login.properties if broker.login else {}
+
+
 def _produce(broker: Broker, topic: str, records: int, batch_bytes: int) -> Values:
     _create(broker, topic)
     controls.recycle_memory(broker.directory, records * load.RECORD_BYTES)
     with cpu.of_broker(broker) as use:
         moved = load.produce(
-            f"{HOST}:{broker.load_port}", topic, _PARTITIONS, records, batch_bytes, broker.login
+            f"{HOST}:{broker.load_port}", topic, _PARTITIONS, records, batch_bytes, _settings(broker)
         )
     stored = segments.scan([broker.log_directory(topic, partition) for partition in _PARTITIONS]).records
     if stored != records:
@@ -95,7 +105,7 @@ def _produce(broker: Broker, topic: str, records: int, batch_bytes: int) -> Valu
 
 def _fetch(broker: Broker, topic: str, records: int) -> Values:
     with cpu.of_broker(broker) as use:
-        moved = load.fetch(f"{HOST}:{broker.load_port}", topic, _PARTITIONS, records, broker.login)
+        moved = load.fetch(f"{HOST}:{broker.load_port}", topic, _PARTITIONS, records, _settings(broker))
     return _per_gigabyte(use, moved)
 
 
@@ -179,10 +189,11 @@ EXPERIMENT = Experiment(
         Row("pipelined_cpu_us", "pipelined requests: CPU", "µs/request"),
         Row("pipelined_per_s", "pipelined requests: rate", "requests/s"),
         Row("commit_p50_ms", "commit of a transaction of 100 records: latency p50", "ms"),
+        Row("jit_percent", "JIT share of all loads, included in their CPU", "%"),
         Row("rss_mb", "resident memory after these loads", "MB"),
     ),
     measure=measure,
-    suites={"main": (REPLICATED, FSYNC, SECURED), "kafka": (REPLICATED, KAFKA)},
-    charts=(Chart("Broker CPU per GB", ("large_cpu_s_per_gb", "small_cpu_s_per_gb", "fetch_cpu_s_per_gb")),),
+    suites={"main": (REPLICATED, FSYNC, SECURED), "page": (REPLICATED, KAFKA)},
+    limit_s=200,
     passes=2,
 )

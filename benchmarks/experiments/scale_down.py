@@ -103,7 +103,7 @@ EXPERIMENT = Experiment(
     title="Scale-down",
     method=(
         "Five brokers hold a tiered topic of 2 GB with 12 partitions and two replicas, and the bucket is in memory. "
-        "`strandline scale 3` runs under the load of the first experiment. Brokers copy only the records that are not in "
+        "`strandline scale 3` runs under the load of `steady-state`. Brokers copy only the records that are not in "
         "the bucket, and the controller spreads the moves over half a minute."
     ),
     rows=(

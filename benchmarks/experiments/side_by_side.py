@@ -1,59 +1,110 @@
-"""The CPU of both forms and of Kafka, measured at the same time. `python -m benchmarks.side_by_side` records it."""
+"""The CPU of both sync modes and of Kafka, from clusters that run at the same time (see `benchmarks.turns`)."""
 
 from __future__ import annotations
 
-from benchmarks.experiment import Experiment, Row
-from benchmarks.experiments import production
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
 
-TURN_S = 2
-WARM_UP_S = 3
-JVM_PASS_S = 75
-"""How long each kind of load runs in one pass of Kafka's warm-up."""
-MAX_JVM_PASSES = 6
-WARM_JIT_SHARE = 0.05
-"""Kafka is warm when JIT compilation adds less than this share to its CPU."""
+from benchmarks import deployments, java_loads, turns, warm_kafka
+from benchmarks.deployments import Deployment
+from benchmarks.experiment import (
+    FSYNC,
+    REPLICATED,
+    Experiment,
+    IncompleteError,
+    Row,
+    System,
+    Values,
+    Workspace,
+    prefixed,
+)
+from benchmarks.java_clients import Services
+from benchmarks.java_loads import SERVICES, STEADY, Load
+from benchmarks.turns import Turn
+
+LOADS = (STEADY, SERVICES)
+_KAFKA = "kafka"
+_MODES = {"fsync": FSYNC, "replicated": REPLICATED}
+_TURN_S = 2
+_ROUNDS, _QUICK_ROUNDS = 6, 2
+_WARM_UP_TURNS = 3
+_MAX_WARM_UP_PASSES = 5
 
 
-def _rows(name: str) -> tuple[Row, ...]:
-    return (
-        Row(f"{name}_per_s", f"{name}: load", "records/s"),
-        Row(f"{name}_installed_cores", f"{name}: CPU of three brokers", "cores"),
-        Row(f"{name}_kafka_cores", f"{name}: CPU of Kafka's three brokers", "cores"),
-        Row(f"{name}_kafka_compiler_cores", f"{name}: Kafka's JIT compilation, not counted", "cores"),
-        Row(f"{name}_to_kafka", f"{name}: CPU relative to Kafka", "ratio"),
-        Row(f"{name}_to_kafka_error", f"{name}: standard error of that ratio", "ratio"),
-        Row(f"{name}_machine_percent", f"{name}: load of the machine with the costliest cluster", "%"),
-    )
+def measure(_system: System, workspace: Workspace) -> Values:
+    """Measure all three clusters. The key of a value names its load and its cluster."""
+    values: Values = {}
+    try:
+        with ExitStack() as stack:
+            running = {_KAFKA: stack.enter_context(workspace.share(warm_kafka.running))}
+            for name, system in _MODES.items():
+                own_workspace = replace(workspace, directory=workspace.directory / name)
+                running[name] = stack.enter_context(deployments.on_cloud_volumes(system, own_workspace))
+            for load in LOADS:
+                with deployments.clients(list(running.values()), load) as clients:
+                    values |= prefixed(load.name, summarize(take_turns(running, clients, load, workspace)))
+    except Exception as error:
+        raise IncompleteError(values) from error
+    return values
+
+
+def take_turns(
+    running: Mapping[str, Deployment], clients: Services, load: Load, workspace: Workspace
+) -> dict[str, list[Turn]]:
+    """Warm the clusters up with these clients, and return the turns of each. A busy JIT compiler gets more time."""
+    turn_s = workspace.seconds(_TURN_S)
+    os.sync()
+    take_turn_by_name = {}
+    for index, (name, deployment) in enumerate(running.items()):
+        send = partial(clients.send, workspace.scaled(load.records_per_s * turn_s), load.records_per_s, index)
+        take_turn = partial(turns.measure, deployment.pids(), send, turn_s)
+        take_turn_by_name[name] = take_turn
+        for _ in range(workspace.scaled(_MAX_WARM_UP_PASSES)):
+            warm_up = turns.mean([take_turn() for _ in range(_WARM_UP_TURNS)])
+            if warm_up.jit_percent < warm_kafka.WARM_JIT_PERCENT:
+                break
+    return turns.alternate(take_turn_by_name, _QUICK_ROUNDS if workspace.quick else _ROUNDS)
+
+
+def summarize(turns_by_name: Mapping[str, Sequence[Turn]]) -> Values:
+    """Return the CPU of each cluster, and its ratio to Kafka's."""
+    values = {"jit_percent": turns.mean(turns_by_name[_KAFKA]).jit_percent}
+    for name, taken in turns_by_name.items():
+        mean, ratio = turns.mean(taken), turns.ratio(taken, turns_by_name[_KAFKA])
+        values[f"{name}_cores"] = mean.cores
+        values[f"{name}_machine_percent"] = mean.machine_percent
+        values[f"{name}_ratio"] = ratio.value
+        values[f"{name}_error"] = ratio.standard_error
+    return values
+
+
+def _rows(load: str) -> list[Row]:
+    rows = [Row(f"{load}_jit_percent", f"{load}: Kafka's JIT share", "%")]
+    for name in (*_MODES, _KAFKA):
+        rows += [
+            Row(f"{load}_{name}_cores", f"{load}, {name}: CPU of three brokers", "cores"),
+            Row(f"{load}_{name}_ratio", f"{load}, {name}: CPU relative to Kafka", "ratio"),
+            Row(f"{load}_{name}_error", f"{load}, {name}: standard error of that ratio", "ratio"),
+            Row(f"{load}_{name}_machine_percent", f"{load}, {name}: load of the machine", "%"),
+        ]
+    return rows
 
 
 EXPERIMENT = Experiment(
     name="side-by-side",
-    title="Side by side with Kafka",
+    title="CPU beside Kafka",
     method=(
-        "The speed of a shared machine drifts between runs. In this experiment, a compiled cluster, an uncompiled cluster "
-        f"and Kafka therefore run at the same time, and take turns of {TURN_S} s at the loads of "
-        f"*{production.EXPERIMENT.title}*. The rates are lower, so that the machine has spare CPU. In each round, every "
-        "cluster gets the same records with the same timing. A cluster's CPU is counted during its own turns, without "
-        "its controller and JIT compilation."
-        "\n\n"
-        f"Kafka first runs both kinds of load until JIT compilation adds less than {WARM_JIT_SHARE:.0%} to its CPU, for at "
-        f"most {2 * MAX_JVM_PASSES * JVM_PASS_S // 60} minutes. It has its default durability in both columns, and its "
-        f"memory is mostly its fixed heap. New clients send to each cluster for {WARM_UP_S} s before the first round. "
-        "In *idle*, the clients of *small* stay connected and send no records. The other rows include this fixed cost. "
-        "The standard error describes the rounds of one run, and not the difference between two starts. "
-        "**Where Kafka's JIT compiler is still busy, Kafka is not fully warm, and the ratio favors Strandline.**"
+        "The speed of a virtual machine drifts. The three clusters therefore run at the same time, and each takes "
+        f"{_ROUNDS} turns of {_TURN_S} s at each load. Before that, Kafka runs the load until it is warm, for at most "
+        f"{_MAX_WARM_UP_PASSES * _WARM_UP_TURNS * _TURN_S} s more."
+        f"\n\n{java_loads.describe(*LOADS)}"
     ),
-    rows=(
-        *(row for load in production.LOADS for row in _rows(load.name)),
-        Row("idle_installed_cores", "idle: CPU of three brokers", "cores"),
-        Row("idle_kafka_cores", "idle: CPU of Kafka's three brokers", "cores"),
-        Row("idle_installed_rss_mb", "resident memory of a broker", "MB"),
-        Row("idle_kafka_rss_mb", "resident memory of a Kafka broker", "MB"),
-        Row("uncompiled_factor", "CPU of an uncompiled installation, mean of the three loads", "factor"),
-        Row("profile_kernel", "services: the kernel", "% of CPU"),
-        Row("profile_openssl", "services: OpenSSL", "% of CPU"),
-        Row("profile_python", "services: Python's runtime and third-party extension modules", "% of CPU"),
-        Row("profile_compiled", "services: Strandline's compiled code", "% of CPU"),
-        Row("profile_other", "services: other libraries", "% of CPU"),
-    ),
+    rows=tuple(row for load in LOADS for row in _rows(load.name)),
+    measure=measure,
+    suites={"page": (System("all", is_kafka=True),)},
+    shares_kafka=True,
+    limit_s=800,
 )

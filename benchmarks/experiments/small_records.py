@@ -11,7 +11,6 @@ from benchmarks.clusters import BROKERS, Cluster
 from benchmarks.experiment import (
     KAFKA,
     REPLICATED,
-    Chart,
     Experiment,
     Row,
     System,
@@ -78,5 +77,4 @@ EXPERIMENT = Experiment(
     rows=(*_rows("unkeyed", "without keys"), *_rows("keyed", "with keys")),
     measure=measure,
     suites={"main": (REPLICATED,), "kafka": (REPLICATED, KAFKA)},
-    charts=(Chart("Records of 100 bytes", ("unkeyed_per_s", "keyed_per_s")),),
 )

@@ -14,7 +14,6 @@ from benchmarks.clusters import BROKERS, Cluster, StrandlineCluster
 from benchmarks.experiment import (
     FSYNC,
     KAFKA_SYNCED,
-    Chart,
     Experiment,
     Row,
     System,
@@ -186,10 +185,4 @@ EXPERIMENT = Experiment(
     ),
     measure=measure,
     suites={"main": (FSYNC,), "kafka": (FSYNC, KAFKA_SYNCED)},
-    charts=(
-        Chart(
-            "Produce latency at 16 MB/s",
-            tuple(f"{topic}_p{percent}_ms" for percent in (50, 99, 99.9) for topic in (_FLAT, _ROLLING)),
-        ),
-    ),
 )

@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from benchmarks import cpu_profile, disturbances_regression, side_by_side, turns
+from benchmarks import cpu_profile, disturbances_regression, turns
+from benchmarks.experiments import side_by_side
 from benchmarks.turns import Turn
 
 
@@ -20,9 +21,10 @@ def test_the_summary_divides_the_installed_products_cpu_by_kafkas():
     values = side_by_side.summarize(
         {"installed": [Turn(1, 0, 40), Turn(3, 0, 40)], "kafka": [Turn(4, 1, 50), Turn(4, 1, 70)]}
     )
-    assert values["to_kafka"] == 0.5
-    assert values["to_kafka_error"] == pytest.approx(0.25)
-    assert values["machine_percent"] == 60
+    assert values["installed_ratio"] == 0.5
+    assert values["installed_error"] == pytest.approx(0.25)
+    assert values["kafka_machine_percent"] == 60
+    assert values["jit_percent"] == 25
 
 
 @pytest.mark.parametrize(

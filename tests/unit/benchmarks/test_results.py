@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
-from benchmarks import environment, page, results, run
-from benchmarks.experiment import FSYNC, KAFKA, REPLICATED, Experiment, IncompleteError, medians, percentile
+from benchmarks import environment, page, report, results, run
+from benchmarks.experiment import (
+    FSYNC,
+    KAFKA,
+    REPLICATED,
+    Experiment,
+    IncompleteError,
+    SharedClusters,
+    Workspace,
+    medians,
+    percentile,
+)
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.results import Column, Run
 from benchmarks.run import alternate, plan_run
 
-HERE = Run("2026-01-01", "abc1234", "make bench", "this machine", "compiled", "3.13.1")
-ELSEWHERE = Run("2026-01-02", "def5678", "make bench", "another machine", "compiled", "3.13.1")
-UNCOMPILED = replace(HERE, form="uncompiled", python_version="3.11.2")
+HERE = Run("2026-01-01", "abc1234", "make bench", "this machine", "compiled", "3.13.1", "4.2.2", "1.2.3")
 README = "before\n<!-- generated: benchmarks -->\nold figures\n<!-- end -->\nafter\n"
 
 
@@ -26,7 +35,7 @@ def path(tmp_path):
     return file
 
 
-def test_a_run_keeps_the_other_columns_of_the_same_machine(path):
+def test_a_run_keeps_the_other_columns(path):
     results.record({"one-broker": {"Strandline Replicated": Column(HERE, {"rss_mb": 70})}}, path)
     columns = results.load(path)["one-broker"]
     assert {label: column.values for label, column in columns.items()} == {
@@ -35,78 +44,101 @@ def test_a_run_keeps_the_other_columns_of_the_same_machine(path):
     }
 
 
-def test_a_table_never_mixes_machines(path):
-    results.record({"one-broker": {"Strandline Replicated": Column(ELSEWHERE, {"rss_mb": 70})}}, path)
-    assert list(results.load(path)["one-broker"]) == ["Strandline Replicated"]
+def generate(values_by_column):
+    recorded = {}
+    for (name, label), values in values_by_column.items():
+        recorded.setdefault(name, {})[label] = Column(HERE, values)
+    return page.files(recorded, README, README)
 
 
-def test_a_table_never_mixes_forms(path):
-    path.write_text(path.read_text().replace('"compiled"', '"uncompiled"'))
-    results.record({"one-broker": {"Strandline Replicated": Column(HERE, {"rss_mb": 70})}}, path)
-    assert list(results.load(path)["one-broker"]) == ["Strandline Replicated"]
-
-
-def test_the_uncompiled_form_is_not_recorded(path):
-    before = path.read_text()
-    with pytest.raises(SystemExit, match="only results of the compiled form"):
-        results.record({"one-broker": {"Strandline Replicated": Column(UNCOMPILED, {"rss_mb": 70})}}, path)
-    assert path.read_text() == before
-
-
-def test_each_section_names_its_own_form():
+@pytest.mark.parametrize(
+    ("difference", "message"),
+    [
+        ({"commit": "def5678"}, "def5678 on this machine: replay"),
+        ({"machine": "another machine"}, "mixes commits or machines"),
+        ({"form": "uncompiled"}, "only results of the compiled form"),
+        ({"commit": "abc1234 (modified)"}, "only results of a commit"),
+        ({"command": "python -m benchmarks.run --quick"}, "--quick are not published"),
+    ],
+)
+def test_the_page_rejects_results_that_do_not_belong_together(difference, message):
     recorded = {
-        "replay": {REPLICATED.label: Column(UNCOMPILED, {"p99_ms": 1})},
-        "storm": {REPLICATED.label: Column(HERE, {"p99_ms": 2})},
+        "cloud": {"Kafka": Column(HERE, {})},
+        "replay": {"Kafka": Column(replace(HERE, **difference), {})},
     }
-    files = page.files(recorded, README, README)
-    assert "| 1 |\n\nMeasured with the uncompiled form on Python 3.11.2." in files["benchmarks.md"]
-    assert "| 2 |\n\nMeasured with the compiled form on Python 3.13.1." in files["benchmarks.md"]
+    with pytest.raises(SystemExit, match=message):
+        page.files(recorded, README, README)
 
 
-def test_page_chart_and_readme_show_the_recorded_values():
-    columns = {
-        "Strandline Replicated": Column(HERE, {"large_cpu_s_per_gb": 0.8123, "rss_mb": 70}),
-        "Kafka": Column(HERE, {"large_cpu_s_per_gb": 1.5}),
-    }
-    files = page.files(
-        {
-            "one-broker": columns,
-            "side-by-side": {
-                REPLICATED.label: Column(ELSEWHERE, {"small_to_kafka": 0.5, "small_per_s": 300.0})
-            },
-        },
-        README,
-        README,
+def test_page_chart_and_readme_show_the_recorded_values_and_no_commit():
+    files = generate(
+        {("cloud", "Kafka"): {"steady_p50_ms": 7.06}, ("cloud", FSYNC.label): {"steady_p50_ms": 12.3}}
     )
-    assert "| produce, 1 MB batches: CPU | s/GB | 0.812 | 1.5 |" in files["benchmarks.md"]
-    assert "| One broker | `make bench` | abc1234 | 2026-01-01 | this machine |" in files["benchmarks.md"]
-    assert "300 records/s | compiled | ratio | - | 0.5 |\n<!-- end -->\nafter" in files["../README.md"]
+    assert "| steady | median, ms | 12 | - | 7.1 |" in files["benchmarks.md"]
+    assert "Strandline 1.2.3" in files["benchmarks.md"]
+    assert "| 12 / - ms | 7.1 / - ms |" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
-    assert {"0.812", "1.5"} <= set(
-        ElementTree.fromstring(files["images/benchmarks/one-broker-1.svg"]).itertext()
-    )
+    assert {"12", "7.1"} <= set(ElementTree.fromstring(files["images/benchmarks/latency.svg"]).itertext())
+    assert not any(HERE.commit in text for text in files.values())
 
 
-def test_the_sizing_guide_has_a_column_for_each_flush_mode():
-    columns = {
-        "Strandline Replicated": Column(HERE, {"idle_installed_cores": 1}),
-        "Strandline Fsync": Column(HERE, {"idle_installed_cores": 2}),
-    }
-    guide = page.files({"side-by-side": columns}, README, README)["guides/sizing.md"]
-    assert "| `Fsync` | `Replicated` |" in guide
-    assert "| cores | 2 | 1 |\n<!-- end -->\nafter" in guide
+@pytest.mark.parametrize(
+    ("share", "statement"),
+    [
+        ({"steady_jit_percent": 4}, "was warm"),
+        ({"steady_jit_percent": 6}, "favors Strandline (CPU)"),
+        ({}, "incomplete"),
+    ],
+)
+def test_kafka_is_called_warm_only_if_each_jit_share_shows_it(share, statement):
+    cloud = {"peak_jit_percent": 1, "steady_jit_percent": 1}
+    assert statement in generate({("cloud", "Kafka"): cloud, ("side-by-side", "all"): share})["../README.md"]
 
 
-def test_only_measured_experiments_have_a_section():
-    columns = {"Kafka": Column(HERE, {"p99_ms": 1})}
-    text = page.files({"replay": columns, "storm": columns}, README, README)["benchmarks.md"]
-    headings = [line for line in text.splitlines() if line.startswith("##")]
-    assert headings == [
-        "## Disturbances",
-        "### Replay from the volume",
-        "### Login storm",
-        "## Run the benchmarks",
-    ]
+def test_the_better_figure_is_bold_unless_both_look_the_same():
+    ours, kafkas = {"cores": 0.4, "mb_per_s": 123}, {"cores": 0.2, "mb_per_s": 122}
+    text = generate({("replay", REPLICATED.label): ours, ("replay", "Kafka"): kafkas})["benchmarks.md"]
+    assert "| 0.4 | **0.2** |" in text
+    assert "| 120 | 120 |" in text
+
+
+def test_a_run_that_fell_behind_is_named_and_sizes_no_cluster():
+    files = generate({("cloud", FSYNC.label): {"heavy_kept_up": 0, "heavy_cores": 0.77}})
+    assert "behind their load: Fsync in *heavy*" in files["benchmarks.md"]
+    assert "0.77" not in files["guides/sizing.md"]
+
+
+@pytest.mark.parametrize(("leader_s_per_gb", "large_brokers", "clusters"), [(3, 10, 18), (34, 17, 30)])
+def test_the_volumes_or_the_cores_decide_the_number_of_brokers(leader_s_per_gb, large_brokers, clusters):
+    costs = {"java_lz4_leader": leader_s_per_gb, "java_lz4_follower": 2, "java_lz4_consumer": 1}
+    guide = generate({("cost-per-gb", FSYNC.label): costs})["guides/sizing.md"]
+    assert f"125 MB/s | - | - | {large_brokers}, **extrapolated** |" in guide
+    assert f"or {clusters} clusters" in guide
+
+
+def test_kafka_starts_once_and_stops_before_an_experiment_that_does_not_share_it(tmp_path):
+    events = []
+
+    @contextmanager
+    def kafka(_workspace):
+        events.append("start")
+        yield
+        events.append("stop")
+
+    def use_kafka(_system, workspace):
+        with workspace.share(kafka):
+            events.append("shared")
+        return {}
+
+    def run_alone(_system, _workspace):
+        events.append("alone")
+        return {}
+
+    sharing = Experiment("sharing", "", "", (), use_kafka, shares_kafka=True)
+    workspace = Workspace(tmp_path / "run", shared=SharedClusters(Workspace(tmp_path)))
+    for experiment in (sharing, sharing, Experiment("alone", "", "", (), run_alone)):
+        run.measure_once(experiment, KAFKA, workspace)
+    assert events == ["start", "shared", "shared", "stop", "alone"]
 
 
 @pytest.mark.parametrize(("flags", "expected"), [([], [FSYNC.label, KAFKA.label]), (["--quick"], [])])
@@ -121,13 +153,13 @@ def test_a_failure_loses_no_other_result_and_a_quick_run_records_nothing(
         return {"cores": 2}
 
     recorded = []
-    experiment = Experiment("test", "Test", "", (), measure, {"main": (REPLICATED, FSYNC, KAFKA)})
+    experiment = Experiment("test", "Test", "", (), measure, {"page": (REPLICATED, FSYNC, KAFKA)})
     monkeypatch.setattr(run, "EXPERIMENTS", [experiment])
     monkeypatch.setattr(run, "ensure_jars", lambda: None)
     monkeypatch.setattr(run.signal, "signal", lambda *_: None)
     for name in ("require_disk", "require_space", "this_run"):
         monkeypatch.setattr(environment, name, lambda *_: HERE)
-    monkeypatch.setattr(results, "record", lambda measured: recorded.extend(measured["test"]))
+    monkeypatch.setattr(results, "record", lambda measured, _path: recorded.extend(measured["test"]))
     assert run.main(["--dir", str(tmp_path), *flags]) == 1
     assert recorded == expected
 
@@ -140,17 +172,17 @@ def test_every_recorded_value_has_a_row():
 
 
 def test_a_system_in_two_suites_is_measured_once():
-    plan = plan_run(["main", "kafka"], ["failover"], None)
+    plan = plan_run(["main", "kafka"], ["validation"], None)
     assert [system.label for _, system in plan] == ["Strandline Replicated", "Kafka"]
 
 
 def test_the_second_pass_reverses_the_order_and_omits_kafka():
-    plan = plan_run(["kafka"], ["one-broker", "failover"], None)
+    plan = plan_run(["page", "kafka"], ["one-broker", "validation"], None)
     assert [
         (experiment.name, system.label.removeprefix("Strandline ")) for experiment, system in alternate(plan)
     ] == [
         *(("one-broker", label) for label in ("Replicated", "Kafka", "Replicated")),
-        *(("failover", label) for label in ("Replicated", "Kafka")),
+        *(("validation", label) for label in ("Replicated", "Kafka")),
     ]
     assert alternate(plan, passes=1) == plan
 
@@ -165,7 +197,7 @@ def test_percentiles():
 
 
 @pytest.mark.parametrize(
-    ("value", "text"), [(2350699, "2,350,000"), (99.96, "100"), (0.07561, "0.0756"), (0, "0")]
+    ("value", "text"), [(2350699, "2,400,000"), (99.96, "100"), (0.07561, "0.076"), (0, "0")]
 )
-def test_values_have_three_significant_digits(value, text):
-    assert page.format_value(value) == text
+def test_values_have_two_significant_digits(value, text):
+    assert report.format_value(value) == text
