@@ -27,6 +27,7 @@ _TEMPLATES = Path(__file__).with_name("templates")
 _PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 _GENERATED_BLOCK = re.compile(r"(?<=<!-- generated: benchmarks -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _SYSTEMS = ("Fsync", "Replicated", "Kafka")
+_CLEAR_RATIO = 1.1
 _HEADLINE_JIT_SHARES = {
     "throughput": "cloud.Kafka.peak_jit_percent",
     "latency": "cloud.Kafka.steady_jit_percent",
@@ -96,10 +97,10 @@ def _table_cells(experiment: Experiment, results: Results) -> dict[str, str]:
 
 
 def _mark_best(values: Sequence[float | None], choose: Callable[[list[float]], float]) -> str:
-    """Return table cells with the best value in bold, unless a value is missing or all look the same."""
+    """Return table cells with the best value in bold, unless a value is missing or the difference may be noise."""
     cells = [format_value(value) for value in values]
     measured = [value for value in values if value is not None]
-    if len(measured) == len(values) and len(set(cells)) > 1:
+    if len(measured) == len(values) and max(measured) > _CLEAR_RATIO * min(measured):
         best = measured.index(choose(measured))
         cells[best] = f"**{cells[best]}**"
     return " | ".join(cells)
