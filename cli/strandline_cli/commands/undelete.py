@@ -39,7 +39,7 @@ from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
 from strandline_cluster.model.partition_set import DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.reasons import Reason
-from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreError
+from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreError, retry_on_conflict
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_cluster.validation.schema import ManifestError
@@ -237,15 +237,16 @@ async def _request_undelete(store: ClusterStore, world: World, sets: TopicSets) 
             f"Topic {owner.name} is still being deleted; repeat this command when it is gone"
         )
     else:
-        operation = {
-            "op": "add",
-            "path": pointer("metadata", "annotations"),
-            "value": owner.meta.annotations | annotations,
-        }
-        # The operation replaces all annotations, so it must fail if another writer has changed them since they were
-        # read.
-        tests = [("/metadata/annotations", owner.meta.annotations or None)]
-        await store.patch_if(TOPIC, owner.name, uid=owner.uid, tests=tests, operations=[operation])
+        # The controller annotates a new Topic of this name too, possibly at the same time.
+        await retry_on_conflict(lambda: _add_annotations(store, owner, annotations))
+
+
+async def _add_annotations(store: ClusterStore, topic: Topic, annotations: dict[str, str]) -> None:
+    """Add to the stored annotations of a Topic. Raises Conflict if they change meanwhile, and other StoreErrors."""
+    stored = (await store.get(TOPIC, topic.name))["metadata"].get("annotations")
+    path = pointer("metadata", "annotations")
+    operation = {"op": "add", "path": path, "value": (stored or {}) | annotations}
+    await store.patch_if(TOPIC, topic.name, uid=topic.uid, tests=[(path, stored)], operations=[operation])
 
 
 def _topic_object(world: World, sets: TopicSets, annotations: dict[str, str]) -> Object:

@@ -15,6 +15,8 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
+from strandline_cli.commands import undelete
+
 RECORDS = [f"record {number}" for number in range(20)]
 TEXT = "".join(f"{record}\n" for record in RECORDS)
 
@@ -208,6 +210,27 @@ def test_an_undelete_replaces_only_a_new_topic_without_records(data_dir, new_rec
     ), result.stderr
     wait_for(lambda: invoke("consume", name, "--data-dir", data_dir).stdout == (new_records or TEXT))
     assert ("strandline.io/undelete" in annotations_of(name, data_dir)) != bool(new_records)
+
+
+def test_an_undelete_keeps_an_annotation_that_is_written_meanwhile(data_dir, monkeypatch):
+    read = undelete._read_after_deletions
+
+    async def read_and_annotate(store, *arguments):
+        world = await read(store, *arguments)
+        owner = world.owner("raced")
+        value = owner.meta.annotations | {"team": "shop"}
+        operation = {"op": "add", "path": "/metadata/annotations", "value": value}
+        await store.patch_if("Topic", owner.name, uid=owner.uid, tests=[], operations=[operation])
+        return world
+
+    monkeypatch.setattr(undelete, "_read_after_deletions", read_and_annotate)
+    strandline("produce", "raced", "--data-dir", data_dir, stdin=TEXT)
+    strandline("topics", "delete", "raced", "--data-dir", data_dir)
+    strandline("topics", "create", "raced", "-p", 1, "--data-dir", data_dir)
+    wait_for(lambda: "strandline.io/undelete-replaces" in annotations_of("raced", data_dir))
+    strandline("topics", "undelete", "raced", "--data-dir", data_dir)
+    wait_for(lambda: invoke("consume", "raced", "--data-dir", data_dir).stdout == TEXT)
+    assert annotations_of("raced", data_dir)["team"] == "shop"
 
 
 def annotations_of(name, data_dir):
