@@ -134,15 +134,26 @@ def steady(run: str, *topics: str) -> None:
 
 
 def values(*topics: str) -> dict[str, list[str]]:
-    """Read every partition from its log start to its high watermark."""
+    """Read every partition to its end. Fetches follow a change of the leader, whereas a query of the watermarks fails."""
     stored: dict[str, list[str]] = {topic: [] for topic in topics}
-    with closing(Consumer(SETTINGS | {"group.id": "shop.values"})) as consumer:
-        for topic in topics:
-            for number in consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions:
-                start, end = consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)
-                consumer.assign([TopicPartition(topic, number, start)])
-                messages = consumer.consume(end - start, TIMEOUT_S) if end > start else []
-                stored[topic] += [(message.value() or b"").decode() for message in messages]
+    with closing(Consumer(SETTINGS | {"group.id": "shop.values", "enable.partition.eof": True})) as consumer:
+        partitions = [
+            TopicPartition(topic, number, OFFSET_BEGINNING)
+            for topic in topics
+            for number in consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions
+        ]
+        consumer.assign(partitions)
+        ended: set[tuple[str | None, int | None]] = set()
+        deadline = time.monotonic() + TIMEOUT_S
+        while len(ended) < len(partitions):
+            assert time.monotonic() < deadline, f"only these partitions were read to their end: {ended}"
+            for message in consumer.consume(1000, 0.2):
+                error = message.error()
+                if error is None:
+                    stored[str(message.topic())].append((message.value() or b"").decode())
+                else:
+                    assert error.name() == "_PARTITION_EOF", error
+                    ended.add((message.topic(), message.partition()))
     return stored
 
 
