@@ -339,7 +339,7 @@ def _healthy_members(state: PartitionState, live: Live) -> set[int]:
 
 
 def awaits_demoted(state: PartitionState, *, live: Live, min_isr: int) -> bool:
-    """Whether a demoted replica is outside an ISR that needs it. Draining members stay until it has rejoined."""
+    """Whether a demoted replica is outside an ISR that needs it. Members that shut down stay until it has rejoined."""
     for broker_id in state.replicas:
         broker = live.get(broker_id)
         if broker is not None and broker.demoted and not broker.draining and broker_id not in state.isr_ids:
@@ -364,8 +364,12 @@ def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> t
         and broker_id in live
         and (live[broker_id].draining or is_kept_out(state, broker_id, live=live, min_isr=min_isr))
     ]
-    if not leaving or awaits_demoted(state, live=live, min_isr=min_isr):
+    if not leaving:
         return ()
+    # A follower that cannot write stores no copy and blocks every write, so it leaves first and awaits no replacement.
+    leaving.sort(key=lambda broker_id: live[broker_id].writable)
+    if awaits_demoted(state, live=live, min_isr=min_isr):
+        leaving = [broker_id for broker_id in leaving if not live[broker_id].writable]
     members_above_minimum = max(0, len(state.isr) - effective_min_isr(min_isr, state))
     return tuple(leaving[:members_above_minimum])
 

@@ -116,6 +116,16 @@ async def cut_beside_a_dead_broker(timed):
         assert all(len(state.isr) >= 2 for state in timed.states())
 
 
+async def full_disk_beside_a_cut(timed):
+    """The full broker stores no second copy, so it must not stay in the ISR until the cut one has rejoined."""
+    with sick("cut", timed.nodes[SICK]):
+        await until_demoted(timed)
+        timed.nodes[0].disk.capacity = 0
+        await asyncio.sleep(5)
+        assert await timed.slowest_write_s(3) < FAST_S
+    timed.nodes[0].kill()  # Its failed checkpoints are expected.
+
+
 async def switch_off(timed):
     with sick("volume-125ms", timed.nodes[SICK]):
         await until_demoted(timed)

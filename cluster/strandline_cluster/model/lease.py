@@ -105,6 +105,8 @@ class BrokerIdentity(NamedTuple):
     """Whether the broker is much slower than the others. This comes from ClusterState (`strandline_cluster.demotions`)."""
     unreachable: bool = False
     """Whether the broker is demoted because other brokers cannot reach it."""
+    writable: bool = True
+    """False while the broker cannot write to its disk. Unlike other draining brokers, it no longer replicates."""
 
     @property
     def election_rank(self) -> int:
@@ -203,6 +205,7 @@ class BrokerLease:
             self.rack,
             self.state is BrokerPhase.DRAINING or not self.writable,
             self.node,
+            writable=self.writable,
         )
 
     @classmethod

@@ -69,6 +69,10 @@ def test_a_cut_does_not_wait_for_a_dead_broker():
     run_timed(demotions.cut_beside_a_dead_broker, brokers=4, interval_s=2)
 
 
+def test_writes_do_not_wait_for_a_full_broker_during_a_demotion():
+    run_timed(demotions.full_disk_beside_a_cut, min_isr=1)
+
+
 @pytest.mark.parametrize("min_isr", [1, 2])
 @pytest.mark.parametrize("scenario", [demotions.second_broker_dies, demotions.second_broker_drains])
 def test_a_demoted_broker_rejoins_when_it_is_needed(scenario, min_isr):

@@ -29,6 +29,23 @@ def test_a_demoted_broker_leaves_only_an_isr_that_can_spare_it(factor, min_isr):
         assert transitions.elect(state, prefer_first=True, **options).state is state
 
 
+@pytest.mark.parametrize(
+    ("writable", "min_isr", "leaving"), [(True, 1, ()), (False, 1, (1,)), (False, 2, ())]
+)
+def test_only_a_follower_that_can_write_awaits_the_demoted_one(writable, min_isr, leaving):
+    live = demoted(2) | {1: HEALTHY[1]._replace(draining=True, writable=writable)}
+    state = transitions.shrink_isr(new_partition(range(3), HEALTHY), out_of_sync=(2,), min_isr=min_isr)
+    assert transitions.removable_followers(state, live=live, min_isr=min_isr) == leaving
+
+
+def test_a_follower_that_cannot_write_leaves_before_one_that_shuts_down():
+    live = HEALTHY | {
+        1: HEALTHY[1]._replace(draining=True),
+        2: HEALTHY[2]._replace(draining=True, writable=False),
+    }
+    assert transitions.removable_followers(new_partition(range(3), HEALTHY), live=live, min_isr=2) == (2,)
+
+
 @pytest.mark.parametrize(("unreachable", "leader"), [(False, 0), (True, 1)])
 def test_only_an_unreachable_leader_is_replaced_from_the_elr(unreachable, leader):
     alone = transitions.shrink_isr(new_partition(range(3), HEALTHY), out_of_sync=(1, 2), min_isr=2)
