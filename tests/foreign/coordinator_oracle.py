@@ -94,6 +94,8 @@ class ComparedCoordinator(Coordinator):
         self.log = self.compacted(whole, rng) if rng else whole
         super().reload()
         self.log = whole
+        if getattr(self.group, "must_rebalance_on_load", False):
+            raise KnownDifferenceError("the rebalance of a downgrade survives a failover")
         self.shard._rng = self._uuids
         self._sent.clear()
         settings = {

@@ -145,7 +145,7 @@ class MemberValue(NamedTuple):
 
 
 class GroupValue(NamedTuple):
-    """A classic group after a completed rebalance."""
+    """A classic group after a completed rebalance, or after its conversion from a consumer group."""
 
     protocol_type: str
     """The kind of members, such as "consumer". Empty if the group never had members."""
@@ -153,10 +153,15 @@ class GroupValue(NamedTuple):
     protocol: str | None
     """The selected assignment protocol, such as "range". None if the group is empty."""
     leader: str | None
-    """The id of the member that computes assignments. None if the group is empty."""
+    """The id of the member that computes assignments. None if the group is empty or `needs_rebalance`."""
     current_state_timestamp_ms: int
     """When the group entered its state. -1 in records of versions 0 and 1, which lack this field."""
     members: tuple[MemberValue, ...]
+
+    @property
+    def needs_rebalance(self) -> bool:
+        """Whether the assignment is unfinished. Kafka's format has no field for that, so such a record names no leader."""
+        return bool(self.members) and self.leader is None
 
 
 def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:

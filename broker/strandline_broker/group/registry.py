@@ -252,6 +252,7 @@ class GroupRegistry:
             protocol_name=value.protocol,
             leader_id=value.leader,
             readable=True,
+            must_rebalance_on_load=value.needs_rebalance,
         )
         for member in value.members:
             group.add(Member.from_record(member, value.protocol_type, value.protocol))

@@ -217,6 +217,8 @@ class GroupShard:
                 classic_protocol.prepare_rebalance(
                     group, f"{len(group.members)} members, {self.config.max_size} are allowed", out
                 )
+            elif group.must_rebalance_on_load:
+                classic_protocol.prepare_rebalance(group, "the stored assignment is unfinished", out)
         out.arm(EXPIRY, self.config.offsets_retention_check_interval_ms)
         return self._finish(out)
 

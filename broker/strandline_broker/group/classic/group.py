@@ -249,6 +249,8 @@ class ClassicGroup:
     """Set only during the initial rebalance delay."""
     readable: bool = False
     """True once a record of the group is committed, so that ListGroups and DescribeGroups show it."""
+    must_rebalance_on_load: bool = False
+    """Whether the record from which the group was loaded has an unfinished assignment."""
     predecessor: Any = None
     """The group, of any type, that had this id before and whose deletion has failed. See `group.registry`."""
     upgrade_draft: Any = None
@@ -478,10 +480,11 @@ class ClassicGroup:
         """Return each member's assignment."""
         return {member_id: member.assignment for member_id, member in self.members.items()}
 
-    def write(self, assignments: Mapping[str, bytes], out: Outbox) -> None:
+    def write(self, assignments: Mapping[str, bytes], out: Outbox, *, needs_rebalance: bool = False) -> None:
         """Append a record of the whole group. The group becomes `readable` when the record is committed.
 
-        `assignments` is a parameter because the members take over a new assignment only after that commit.
+        `assignments` is a parameter because the members take over a new assignment only after that commit. With
+        `needs_rebalance`, a coordinator that loads the record starts a rebalance.
         """
         protocol = self.protocol_name
         members: tuple[MemberValue, ...] = ()
@@ -494,7 +497,7 @@ class ClassicGroup:
             self.protocol_type or "",
             self.generation,
             protocol,
-            self.leader_id,
+            None if needs_rebalance else self.leader_id,
             self.state_timestamp_ms,
             members,
         )

@@ -270,7 +270,8 @@ def downgrade(
         )
         classic_protocol.renew_session(classic, classic_member, out)
     groups.replace(classic, out)
-    classic.write(classic.assignments(), out)
+    # The record lacks the departed members, so no session would expire and start the rebalance again after a failover.
+    classic.write(classic.assignments(), out, needs_rebalance=rebalance)
     out.when_failed(partial(_postpone_oversized_downgrade, group, len(classic.members)))
     out.note(f"group {quoted(group.group_id)}: downgrading to the classic protocol in epoch {group.epoch}")
     if rebalance:

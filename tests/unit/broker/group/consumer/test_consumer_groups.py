@@ -446,3 +446,34 @@ def test_a_downgrade_rebalances_if_a_member_still_waits_for_partitions():
     coordinator.start_join(Consumer("", "pod-0", is_classic=True))
     assert coordinator.group.group_type == "classic"
     assert coordinator.classic_beat(waiting) is ErrorCode.REBALANCE_IN_PROGRESS
+
+
+@pytest.mark.parametrize("departure", ["leaves", "restarts as classic"])
+def test_a_new_coordinator_resumes_the_rebalance_of_a_downgrade(departure):
+    coordinator = Coordinator(a=4)
+    modern, waiting = Consumer("modern", "pod-0"), Consumer("", is_classic=True)
+    coordinator.settle(modern)
+    coordinator.rebalance(waiting)
+    members = [waiting]
+    if departure == "leaves":
+        coordinator.beat(modern, member_epoch=-1)
+    else:
+        members.append(Consumer("", "pod-0", is_classic=True))
+        coordinator.rebalance(members[-1], sync=False)
+    for _ in range(2):
+        coordinator.reload()
+        assert coordinator.group.group_type == "classic"
+        assert coordinator.classic_beat(waiting) is ErrorCode.REBALANCE_IN_PROGRESS
+    coordinator.rebalance(*members)
+    assert sorted(index for member in members for index in partitions(member)) == [0, 1, 2, 3]
+    coordinator.reload()
+    assert coordinator.classic_beat(waiting) is NONE
+
+
+def test_a_downgrade_that_moves_no_partition_stays_stable_after_a_failover():
+    coordinator = Coordinator(a=4)
+    coordinator.settle(Consumer("modern", "pod-0"))
+    restarted = Consumer("", "pod-0", is_classic=True)
+    coordinator.rebalance(restarted)
+    coordinator.reload()
+    assert (coordinator.group.group_type, coordinator.classic_beat(restarted)) == ("classic", NONE)
