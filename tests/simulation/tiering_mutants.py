@@ -158,8 +158,16 @@ def _bucket(when: float, lasts: float, requests: str, *nodes: int, **rates: floa
     return step(when, "bucket", hosts=hosts, rates=rates, requests=requests, lasts=lasts)
 
 
-def _isolate(when: float, node: int, lasts: float) -> Step:
-    return step(when, "isolate", node=node, store="only", lasts=lasts)
+def _hide_election(when: float, lasts: float, deposed: tuple[int, int], successor: int) -> list[Step]:
+    """Cut two brokers off, so that `successor` replaces them without their knowledge.
+
+    The controller would keep a majority that responds to its probes, and the successor would reveal its election.
+    """
+    return [
+        step(when, "cut-brokers", hosts=[f"broker-{node}", other], both=True, reset=False, lasts=lasts)
+        for node in deposed
+        for other in ("store", "controller-0", f"broker-{successor}")
+    ]
 
 
 def _deposed_unawares(leader: int, *, successor_writes: bool) -> tuple[Step, ...]:
@@ -170,10 +178,9 @@ def _deposed_unawares(leader: int, *, successor_writes: bool) -> tuple[Step, ...
     """
     follower, successor = (leader + 1) % 3, (leader + 2) % 3
     return (
-        _bucket(7.9, 5.0, "put manifest", leader, UNAVAILABLE=1.0),
+        _bucket(5.0, 7.9, "put manifest", leader, UNAVAILABLE=1.0),
         _bucket(7.9, 16.0, "put segment" if successor_writes else "put", successor, UNAVAILABLE=1.0),
-        _isolate(8.0, leader, 16.0),
-        _isolate(8.0, follower, 16.0),
+        *_hide_election(8.0, 16.0, (leader, follower), successor),
     )
 
 
@@ -187,7 +194,7 @@ def _unconfirmed_late_manifests() -> tuple[Step, ...]:
     return (
         _bucket(4.0, 8.0, "put manifest", 0, 1, UNAVAILABLE=1.0),
         _bucket(4.0, 30.0, "put segment", 2, UNAVAILABLE=1.0),
-        *(_isolate(8.0, node, 26.0) for node in (0, 1)),
+        *_hide_election(8.0, 26.0, (0, 1), successor=2),
         *(step(8.0, "pause", node=node, lasts=15.0) for node in (0, 1)),
         _bucket(20.0, 14.0, "list", 0, 1, UNAVAILABLE=1.0),
     )

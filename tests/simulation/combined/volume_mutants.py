@@ -23,11 +23,16 @@ from strandline_broker.server.scrub import VolumeScrub
 class VolumeMutant(CombinedMutant):
     """A mutant whose schedule scrubs the volumes every few seconds."""
 
+    has_journal: bool = True
+
     @property
     def schedule(self) -> Schedule:
         """See `CombinedMutant.schedule`."""
         schedule = super().schedule
-        return dataclasses.replace(schedule, settings=schedule.settings | SCRUB_SETTINGS)
+        settings = schedule.settings | SCRUB_SETTINGS
+        if not self.has_journal:
+            settings["journal_bytes"] = "0"
+        return dataclasses.replace(schedule, settings=settings)
 
 
 def _no_deadline() -> list[Patch]:
@@ -92,6 +97,7 @@ VOLUME_MUTANTS: dict[str, CombinedMutant] = {
         _cut_at_flipped_bit,
         (step(4.5, "flip-batches", **_FLIP_ALL, then="kill", newest=True),),
         rule="transaction not whole",
+        has_journal=False,  # A journal would hold the durable copy of the newest batches.
         topics=_LOCAL,
     ),
     "damaged-leader-truncates": VolumeMutant(
