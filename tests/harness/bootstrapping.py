@@ -52,7 +52,7 @@ class Site:
         )
 
     def start_restore(self):
-        self._restore = asyncio.create_task(run_restore(self.platform, "test"))
+        self._restore = asyncio.create_task(run_restore(self.platform, "test", rng=random.Random(0)))
 
     async def kill_restore(self):
         if self._restore is not None:

@@ -147,7 +147,7 @@ class Site(in_process.Cluster):
         view, now_ms = self.controller.view, self.machines.clock.now_ms
         await in_process.until(lambda: view.state is not None)
         platform = Platform(self.store, self.bucket, contextlib.nullcontext, now_ms)
-        restoring = asyncio.create_task(run_restore(platform, "test"))
+        restoring = asyncio.create_task(run_restore(platform, "test", rng=random.Random(0)))
         await in_process.until(lambda: not view.state.restoring)
         restoring.cancel()
         await asyncio.gather(restoring, return_exceptions=True)

@@ -115,10 +115,11 @@ async def open_source(
         await bucket.store.close()
 
 
-async def run_restore(platform: Platform, cluster_name: str) -> None:
+async def run_restore(platform: Platform, cluster_name: str, *, rng: random.Random | None = None) -> None:
     """Return when the Cluster no longer waits for a restore. Every expected error is reported and retried."""
-    backoff = Backoff(random.SystemRandom(), first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
-    store_backoff = Backoff(random.SystemRandom(), first_s=FIRST_RETRY_S, cap_s=_LONGEST_STORE_RETRY_S)
+    rng = rng or random.SystemRandom()
+    backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+    store_backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=_LONGEST_STORE_RETRY_S)
     while True:
         try:
             cluster, state = await _read_cluster_and_state(platform.store, cluster_name)

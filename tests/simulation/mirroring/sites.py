@@ -89,7 +89,7 @@ class Site:
             platform = Platform(
                 cluster.admin_store(), bucket, lambda _: contextlib.nullcontext(bucket), cluster.clock.now_ms
             )
-            await run_restore(platform, cluster.name)
+            await run_restore(platform, cluster.name, rng=random.Random(0))
         for node in cluster.nodes:
             node.start()
 
