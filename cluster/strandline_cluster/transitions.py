@@ -315,7 +315,7 @@ def shrink_isr(
 
 
 def demotion_floor(min_isr: int, state: PartitionState) -> int:
-    """Return how many healthy members an ISR needs to spare a demoted broker. Records always keep a second copy."""
+    """Return how many healthy members an ISR needs to spare a demoted broker. A demotion keeps the second copy."""
     return max(2, effective_min_isr(min_isr, state))
 
 

@@ -64,6 +64,8 @@ class ComparedCoordinator(Coordinator):
         self._kafka_responses = {}
         self._sent = {}
         self._sent_version = -1
+        # The last epoch of the consumer group, if a classic member did not own exactly its target then.
+        self._moving_epoch = None
         super().__init__(config, **topics)
         self.reload()
 
@@ -153,6 +155,8 @@ class ComparedCoordinator(Coordinator):
         return ticket
 
     def _check_upgrade_comparable(self, classic, request):
+        if classic.generation == self._moving_epoch:
+            raise KnownDifferenceError("an upgrade right after a downgrade keeps the owners")
         replaced = classic.members.get(classic.static_members.get(request.instance_id))
         topics = frozenset()
         if replaced is not None:
@@ -172,10 +176,8 @@ class ComparedCoordinator(Coordinator):
             is_last = (
                 holder and not group.members[holder].classic and group.classic_count == len(group.members) - 1
             )
-            if is_last and group.epoch > group.assignment_epoch:
-                raise KnownDifferenceError("a downgrade with an outdated target rebalances")
-            if is_last and not all(map(group.is_reconciled, group.members.keys() - {holder})):
-                raise KnownDifferenceError("a downgrade with moving partitions rebalances")
+            if is_last and self.config.consumer_migration_policy in ("bidirectional", "downgrade"):
+                raise KnownDifferenceError("a downgrade by a static member always rebalances")
 
     def _request(self, ticket, api, version, body, **more):
         body = {name: value for name, value in body.items() if name not in _NOT_ON_THE_WIRE}
@@ -184,6 +186,9 @@ class ComparedCoordinator(Coordinator):
 
     def compare(self):
         """Compare the responses since the last call, and what the APIs that describe groups return."""
+        if self.shard.is_consumer_group(GROUP):
+            classic_ids = [member_id for member_id, member in self.group.members.items() if member.classic]
+            self._moving_epoch = None if all(map(self.group.is_reconciled, classic_ids)) else self.group.epoch
         for ticket, request in list(self._sent.items()):
             superseded = self.answers.get(ticket, {}).get("error_code") is ErrorCode.REBALANCE_IN_PROGRESS
             if superseded and ticket not in self._kafka_responses and self.group.group_type == "classic":

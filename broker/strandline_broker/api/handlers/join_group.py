@@ -1,6 +1,6 @@
 """JoinGroup (key 11), versions 0-9.
 
-Differences from Kafka: a consumer group that becomes a classic group while partitions are moving always rebalances.
+Differences from Kafka: a consumer group that becomes a classic group always rebalances, even after a failover.
 The response is sent when the group's next generation is formed.
 
 Version notes: v1 rebalance timeout (KIP-62; v0 uses the session timeout), v4 MEMBER_ID_REQUIRED for members without an id

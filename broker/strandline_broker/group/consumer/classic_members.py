@@ -89,8 +89,7 @@ def join(
         if not resubscribed:
             membership.reconcile(group, member_id, subscription.owned, out, resubscribed=False)
         membership.stop_timers(group, list(group.members), out)
-        # In a classic group, only a rebalance tells a member about the partitions that it is still waiting for.
-        migration.downgrade(groups, group, (), out, rebalance=resubscribed or group.state_name != "Stable")
+        migration.downgrade(groups, group, (), out)
     else:
         group.update_epoch(out, bump=resubscribed)
         target.update_target(group, out)

@@ -177,7 +177,7 @@ def remove_members(
         out.note_trigger(group.group_id, cause, member_id, group.members[member_id])
     if migration.may_downgrade(group, member_ids, out):
         stop_timers(group, list(group.members), out)
-        migration.downgrade(groups, group, member_ids, out, rebalance=True)
+        migration.downgrade(groups, group, member_ids, out)
         return
     stop_timers(group, member_ids, out)
     for member_id in member_ids:

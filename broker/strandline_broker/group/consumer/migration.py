@@ -240,13 +240,14 @@ def may_downgrade(group: ConsumerGroup, leaving: Collection[str], out: Outbox) -
     return remaining == remaining_classic and 0 < remaining <= out.config.max_size
 
 
-def downgrade(
-    groups: GroupRegistry, group: ConsumerGroup, leaving: Collection[str], out: Outbox, *, rebalance: bool
-) -> None:
+def downgrade(groups: GroupRegistry, group: ConsumerGroup, leaving: Collection[str], out: Outbox) -> None:
     """Replace a consumer group with a classic group that has all its members except the `leaving` ones.
 
-    The caller has checked `may_downgrade` and stopped the members' timers. Each member's target becomes its classic
-    assignment. The caller sets `rebalance` unless the members already have these partitions and none is left over.
+    The caller has checked `may_downgrade` and stopped the members' timers. A rebalance starts. Until it completes, a
+    member's assignment is what the member still owns, because another upgrade would treat all other partitions as free.
+
+    Kafka skips that rebalance if a static member has restarted with the same subscription. But only a rebalance tells a
+    member that it is the leader, and in a classic group it is the leader's task to notice new partitions.
     """
     classic = ClassicGroup(
         group.group_id,
@@ -264,18 +265,25 @@ def downgrade(
     subscriptions = {group.members[member_id].topic_names for member_id in classic.members}
     classic.subscribed_topics = frozenset().union(*subscriptions)
     for classic_member in classic.members.values():
-        target = group.targets.get(classic_member.member_id, {})
+        owned = _owned_partitions(group.current(classic_member.member_id))
         classic_member.assignment = embedded.encode_assignment(
-            target, classic_member.metadata(protocol), groups.cluster
+            owned, classic_member.metadata(protocol), groups.cluster
         )
         classic_protocol.renew_session(classic, classic_member, out)
     groups.replace(classic, out)
     # The record lacks the departed members, so no session would expire and start the rebalance again after a failover.
-    classic.write(classic.assignments(), out, needs_rebalance=rebalance)
+    classic.write(classic.assignments(), out, needs_rebalance=True)
     out.when_failed(partial(_postpone_oversized_downgrade, group, len(classic.members)))
     out.note(f"group {quoted(group.group_id)}: downgrading to the classic protocol in epoch {group.epoch}")
-    if rebalance:
-        classic_protocol.prepare_rebalance(classic, "the last member with the consumer protocol is gone", out)
+    classic_protocol.prepare_rebalance(classic, "the last member with the consumer protocol is gone", out)
+
+
+def _owned_partitions(current: Current) -> dict[bytes, list[int]]:
+    """Return a member's partitions by topic id, including those that it is revoking."""
+    owned = {topic_id: list(indexes) for topic_id, indexes in current.assigned.items()}
+    for topic_id, indexes in current.revoking.items():
+        owned.setdefault(topic_id, []).extend(indexes)
+    return owned
 
 
 def _to_classic_member(member_id: str, member: Member) -> classic_group.Member:

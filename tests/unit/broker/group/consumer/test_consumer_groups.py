@@ -470,10 +470,24 @@ def test_a_new_coordinator_resumes_the_rebalance_of_a_downgrade(departure):
     assert coordinator.classic_beat(waiting) is NONE
 
 
-def test_a_downgrade_that_moves_no_partition_stays_stable_after_a_failover():
+def test_a_downgrade_that_moves_no_partition_still_tells_a_member_to_lead():
     coordinator = Coordinator(a=4)
     coordinator.settle(Consumer("modern", "pod-0"))
     restarted = Consumer("", "pod-0", is_classic=True)
     coordinator.rebalance(restarted)
-    coordinator.reload()
-    assert (coordinator.group.group_type, coordinator.classic_beat(restarted)) == ("classic", NONE)
+    assert coordinator.classic_beat(restarted) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert coordinator.send(coordinator.join_of(restarted))["leader"] == restarted.member_id
+
+
+@pytest.mark.parametrize("is_revoking", [False, True])
+def test_an_upgrade_right_after_a_downgrade_gives_no_partition_two_owners(is_revoking):
+    coordinator = Coordinator(a=4)
+    owner, leaving, joining = Consumer("", is_classic=True), Consumer("leaving"), Consumer("joining")
+    coordinator.rebalance(owner)
+    coordinator.settle(leaving)
+    if is_revoking:
+        coordinator.rebalance(owner, sync=False)
+    assert bool(coordinator.group.current(owner.member_id).revoking) == is_revoking
+    coordinator.beat(leaving, member_epoch=-1)
+    coordinator.beat(joining)
+    assert (partitions(owner), partitions(joining)) == ([0, 1, 2, 3], [])
