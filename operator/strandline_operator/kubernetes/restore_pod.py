@@ -6,7 +6,8 @@ StatefulSet of its own.
 
 The pod must reach the bucket as a broker would, so its template is derived from the brokers' template:
 
-- It keeps their ServiceAccount, bucket credentials, scheduling and `spec.pod` additions, except for the sidecars.
+- It keeps their ServiceAccount, bucket credentials, scheduling and `spec.pod` additions, except for the sidecars and the
+  rules that place the brokers relative to each other.
 - It has none of their other Secrets, and has an emptyDir in place of their data volume.
 - It has other labels, so that no Service, PodDisruptionBudget or watch mistakes it for a broker.
 - If the data comes from another bucket, called the *source*, the pod also mounts that bucket's credentials and CA.
@@ -16,8 +17,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from strandline_cluster.model import GROUP, LABEL_CLUSTER, Object
+from strandline_cluster.model import GROUP, LABEL_CLUSTER, MALFORMED, Object
 from strandline_cluster.restore_status import BootstrapSpec
+from strandline_cluster.tenancy import matches
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
@@ -27,6 +29,7 @@ LABEL_RESTORES: Final = f"{GROUP}/restores"
 _SOURCE_KEYS_DIRECTORY: Final = "/etc/strandline/source-credentials"
 _SOURCE_CA_DIRECTORY: Final = "/etc/strandline/source-ca"
 _BROKER_ONLY_FIELDS: Final = ("ports", "startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
+_REQUIRED_TERMS: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 _EPHEMERAL_STORAGE: Final = "ephemeral-storage"
 # The temporary files of a restore (`strandline_tiered.restore.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
 STORAGE_REQUEST: Final = "5Gi"
@@ -68,13 +71,15 @@ def _stateful_set(blueprint: Blueprint) -> Object:
         "selector": {"matchLabels": selector},
         "template": {
             "metadata": {**template["metadata"], "labels": labels | selector},
-            "spec": _pod_spec(blueprint, template["spec"]),
+            "spec": _pod_spec(blueprint, template["spec"], template["metadata"]["labels"]),
         },
     }
     return blueprint.object("apps/v1", "StatefulSet", restore_set_name(blueprint.name), spec=spec)
 
 
-def _pod_spec(blueprint: Blueprint, broker_spec: dict[str, Any]) -> dict[str, Any]:
+def _pod_spec(
+    blueprint: Blueprint, broker_spec: dict[str, Any], broker_labels: dict[str, str]
+) -> dict[str, Any]:
     """Return the spec of the restore pod, given that of a broker's pod."""
     bootstrap = BootstrapSpec.of(blueprint.cluster.spec)
     dropped_volumes = objects.broker_only_volumes(blueprint)
@@ -96,13 +101,41 @@ def _pod_spec(blueprint: Blueprint, broker_spec: dict[str, Any]) -> dict[str, An
     spec = {
         key: value
         for key, value in broker_spec.items()
-        if key not in ("topologySpreadConstraints", "initContainers")
+        if key not in ("topologySpreadConstraints", "affinity", "initContainers")
     }
+    if affinity := _restore_affinity(broker_spec.get("affinity", {}), broker_labels):
+        spec["affinity"] = affinity
     if init_containers:
         spec["initContainers"] = init_containers
     spec["containers"] = [container]
     spec["volumes"] = [*volumes, {"name": DATA_VOLUME, "emptyDir": {}}, *source_volumes.values()]
     return spec
+
+
+def _restore_affinity(broker_affinity: Object, broker_labels: dict[str, str]) -> Object:
+    """Return the brokers' affinity without the required terms that select the brokers themselves.
+
+    With such an affinity, the restore pod would wait for brokers that start only after it. With such an anti-affinity, it
+    would keep a broker off its node while it terminates. The scheduler may then retry that broker only after five minutes
+    (kubernetes/kubernetes#134393).
+    """
+    affinity = dict(broker_affinity)
+    try:
+        for kind in ("podAffinity", "podAntiAffinity"):
+            rules = dict(affinity.pop(kind, None) or {})
+            terms = rules.pop(_REQUIRED_TERMS, None) or ()
+            if kept_terms := [term for term in terms if not _selects(term, broker_labels)]:
+                rules[_REQUIRED_TERMS] = kept_terms
+            if rules:
+                affinity[kind] = rules
+    except MALFORMED:
+        return broker_affinity  # The CRD does not validate this field, so the API server names the mistake.
+    return affinity
+
+
+def _selects(term: Object, labels: dict[str, str]) -> bool:
+    selector = term.get("labelSelector")
+    return selector is not None and matches(selector, labels)
 
 
 def _without_mounts(container: Object, volume_names: set[str]) -> Object:
@@ -146,7 +179,7 @@ def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
     """Return the brokers' resources with at least `STORAGE_REQUEST` of ephemeral storage.
 
     The emptyDir counts as ephemeral storage, and the kubelet could evict the pod repeatedly for using more than it has
-    requested. A limit is with_enough_storage too, but none is added.
+    requested. A limit is raised too, but none is added.
     """
 
     def with_enough_storage(amounts: dict[str, Any]) -> dict[str, Any]:

@@ -135,3 +135,35 @@ def test_an_earlier_time_is_an_option_that_older_images_reject():
     blueprint = blueprint_of_spec({"tiering": TIERING, "bootstrap": {"asOf": "2026-12-27T14:55:00+01:00"}})
     (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
     assert "--as-of=2026-12-27T13:55:00Z" in container["command"]
+
+
+def restore_affinity(affinity):
+    spec = {"tiering": TIERING, "bootstrap": {"fromBucket": "IfPresent"}, "pod": {"affinity": affinity}}
+    *_, stateful_set = restore_children(blueprint_of_spec(spec), with_pod=True)
+    return stateful_set["spec"]["template"]["spec"].get("affinity")
+
+
+def required_terms(*components):
+    return {
+        "requiredDuringSchedulingIgnoredDuringExecution": [
+            {
+                "topologyKey": "kubernetes.io/hostname",
+                "labelSelector": {"matchLabels": {"app.kubernetes.io/component": component}},
+            }
+            for component in components
+        ]
+    }
+
+
+@pytest.mark.parametrize("kind", ["podAffinity", "podAntiAffinity"])
+def test_the_restore_pod_neither_repels_nor_awaits_the_brokers(kind):
+    nodes = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{}]}}}
+    affinity = nodes | {kind: required_terms("broker", "database")}
+    assert restore_affinity(affinity) == nodes | {kind: required_terms("database")}
+    assert affinity[kind] == required_terms("broker", "database")
+    assert restore_affinity({kind: required_terms("broker")}) is None
+
+
+@pytest.mark.parametrize("rules", ["none", {"requiredDuringSchedulingIgnoredDuringExecution": ["node"]}])
+def test_a_malformed_affinity_is_left_for_the_api_server_to_reject(rules):
+    assert restore_affinity({"podAntiAffinity": rules}) == {"podAntiAffinity": rules}
