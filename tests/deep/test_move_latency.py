@@ -76,6 +76,8 @@ class World:
 
     async def start(self) -> None:
         cluster = self.cluster
+        # `BusyDisk` would charge every job for the bytes that a journal deliberately leaves in the page cache.
+        cluster.broker_settings["journal_bytes"] = "0"
         await cluster.create(3, {"offsets.topic.num.partitions": "1"})
         config = {"min.insync.replicas": "2", "segment.bytes": str(8 * MIB)}
         await cluster.create_topic("steady", 3, 3, config)
