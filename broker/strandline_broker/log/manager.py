@@ -393,10 +393,12 @@ class LogManager:
     def _store_journal_losses(self, logs: list[Log]) -> None:
         """Checkpoint the losses, and only then delete the tokens that show them. Raises DiskError."""
         with self.checkpoint_lock:
-            open_points = {key: log.recovery_point for key, log in self.logs.copy().items()}
-            self.write_offsets(RECOVERY_POINTS, self._recovery_points | open_points)
+            self.write_offsets(RECOVERY_POINTS, self._current_recovery_points())
         for log in logs:
             self.rings.delete_tokens(log.directory)
+
+    def _current_recovery_points(self) -> dict[TopicPartition, int]:
+        return self._recovery_points | {key: log.recovery_point for key, log in self.logs.copy().items()}
 
     def replay_journal(self, log: Log) -> None:
         """See `log.RecoveryPointKeeper`."""
@@ -428,17 +430,40 @@ class LogManager:
 
     # -- lost and diverged logs ------------------------------------------------------------------------------
 
-    def recreate_missing(self, topic_ids: Mapping[TopicPartition, UUID]) -> None:
+    def recreate_missing(
+        self, visible: Mapping[TopicPartition, UUID], hidden: Iterable[tuple[TopicPartition, UUID]] = ()
+    ) -> None:
         """Decide what becomes of the logs in `missing`. Blocks. Raises DiskError.
 
-        `topic_ids` has the partitions that this broker should have. Each missing log among them gets an empty directory
-        and stays in `lost`. The other missing logs, and those that were only renamed, are no longer treated as lost.
+        The arguments have the partitions that this broker should have, by topic name and with their topic ids. Each missing
+        log among them gets an empty directory and stays in `lost`. The other missing logs, and those that were only
+        renamed, are no longer treated as lost.
+
+        The broker saves a deletion or an undelete before it renames a log, so the log may be missing under either key.
         """
-        for key in sorted(self.missing):
-            if key in topic_ids and not self._was_renamed(key, topic_ids[key]):
-                logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
-                self._recreate(key, topic_ids[key])
+        to_recreate: dict[TopicPartition, UUID] = {}
+        for key, topic_id in visible.items():
+            if missing_key := self._first_missing((key, hidden_log_key(*key, topic_id)), topic_id):
+                to_recreate[missing_key] = topic_id
+        for key, topic_id in hidden:
+            hidden_key = hidden_log_key(*key, topic_id)
+            if missing_key := self._first_missing((hidden_key, key), topic_id):
+                # Another topic may need the visible name.
+                self.lost[hidden_key] = self.lost[missing_key]
+                self.missing.add(hidden_key)
+                self._checkpoints_stale = True
+                to_recreate[hidden_key] = topic_id
+        for key, topic_id in sorted(to_recreate.items()):
+            logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
+            self._recreate(key, topic_id)
         self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
+
+    def _first_missing(self, keys: Iterable[TopicPartition], topic_id: UUID) -> TopicPartition | None:
+        """Return the first of a log's possible keys whose directory has disappeared, or None."""
+        for key in keys:
+            if key in self.missing and not self._was_renamed(key, topic_id):
+                return key
+        return None
 
     def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
         """Return whether a missing log is in another directory, because a crash came before the next checkpoint."""
@@ -453,7 +478,8 @@ class LogManager:
             is_listed = other_key in self._recovery_points and other_key in self._high_watermarks
             if other_key == hidden_log_key(*key, other_id) and not is_listed:
                 log = self.logs.get(other_key)
-                if log is None or log.end_offset > 0:
+                is_recreated = log is None and other_key in self.lost
+                if not is_recreated and (log is None or log.end_offset > 0):
                     return True
         return False
 
@@ -598,9 +624,16 @@ class LogManager:
             self._rename(other_key, key, topic_id)
             return True
         self._check_may_create()
+        if self._is_unidentified_loss(other_key):
+            self.lost.setdefault(key, self.lost[other_key])
+            self._checkpoints_stale = True
         # The caller will create a new log, which must not inherit the checkpoint entries of an earlier one.
         self._rewrite_stale_checkpoints()
         return False
+
+    def _is_unidentified_loss(self, key: TopicPartition) -> bool:
+        """Return whether a lost log has lost its topic id too. It may then belong to any topic that can have this key."""
+        return key in self.lost and key not in self._topic_ids
 
     def create(self, new: Iterable[NewLog]) -> list[NewLog]:
         """Create those logs in `new` that do not exist yet, and return them. `open_or_create` opens them later.
@@ -676,9 +709,11 @@ class LogManager:
     def _is_absent(self, log: NewLog) -> bool:
         """Return whether the log's name is unused and the log has no hidden directory."""
         key = (log.topic, log.partition)
+        hidden_key = hidden_log_key(*key, log.topic_id)
         return (
             key not in self.logs
-            and hidden_log_key(*key, log.topic_id) not in self._topic_ids
+            and hidden_key not in self._topic_ids
+            and not self._is_unidentified_loss(hidden_key)
             and not self._disk.exists(self._path(log_directory(*key)))
         )
 
@@ -701,7 +736,8 @@ class LogManager:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
         self._set_aside_inline(old)
         old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
-        self._disk.rename(old_path, new_path)
+        with self._lost_under_both_keys(old, new):
+            self._disk.rename(old_path, new_path)
         self.rings.note_renamed(old_path, new_path)
         self._names_dirty = self._checkpoints_stale = True
         self._topic_ids.pop(old, None)
@@ -725,6 +761,22 @@ class LogManager:
                     offsets[new] = offsets.pop(old)
         self._sync_names()
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
+
+    @contextmanager
+    def _lost_under_both_keys(self, old: TopicPartition, new: TopicPartition) -> Iterator[None]:
+        """Checkpoint a loss under the new key before a rename, so that a start finds it under either. Raises DiskError."""
+        if old not in self.lost:
+            yield
+            return
+        self._checkpoints_stale = True
+        try:
+            with self.checkpoint_lock:
+                self.lost[new] = self.lost[old]
+                self.write_offsets(RECOVERY_POINTS, self._current_recovery_points())
+            yield
+        except OSError:
+            del self.lost[new]
+            raise
 
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
         """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).

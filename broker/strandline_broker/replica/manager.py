@@ -457,12 +457,16 @@ class ReplicaManager:
         """
         if not self._logs.missing:
             return
-        topic_ids = {
-            assigned_log_key(topic, index): topic.topic_id
-            for topic in (*self._view.topics.values(), *self._view.hidden_topics.values())
+        visible = dict(self._assigned_logs(self._view.topics.values()))
+        hidden = self._assigned_logs(self._view.hidden_topics.values())
+        await self._run_blocking(partial(self._logs.recreate_missing, visible, hidden))
+
+    def _assigned_logs(self, topics: Iterable[TopicView]) -> list[tuple[TopicPartition, UUID]]:
+        return [
+            ((topic.topic_name, index), topic.topic_id)
+            for topic in topics
             for index, _ in topic.partitions_on(self._broker_id)
-        }
-        await self._run_blocking(partial(self._logs.recreate_missing, topic_ids))
+        ]
 
     async def _resume_lost_logs(self) -> None:
         """Let the replicas that have lost records take a role again, once that is safe. Raises OSError.

@@ -14,32 +14,40 @@ from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.config import LogConfig
-from strandline_broker.log.manager import LogManager
+from strandline_broker.log.manager import LogManager, NewLog
+from strandline_broker.log.names import hidden_log_key, log_directory
 
 KEY = ("t", 0)
 TOPIC_ID, NEXT_TOPIC_ID = UUID(int=1), UUID(int=2)
+HIDDEN_KEY = hidden_log_key(*KEY, TOPIC_ID)
 
 
-def start(disk: SimDisk, assigned: UUID | None = TOPIC_ID) -> LogManager:
+def start(disk: SimDisk, assigned: UUID | None = TOPIC_ID, *, hidden: UUID | None = None) -> LogManager:
     logs = LogManager(disk, ManualClock(wall_ms=NOW_MS))
     logs.open()
-    logs.recreate_missing({KEY: assigned} if assigned else {})
+    logs.recreate_missing({KEY: assigned} if assigned else {}, [(KEY, hidden)] if hidden else [])
     return logs
 
 
-def disk_with_records() -> SimDisk:
+def disk_with_records(*, is_hidden: bool = False) -> SimDisk:
     logs = start(disk := SimDisk())
-    append(logs.open_or_create(*KEY, TOPIC_ID, LogConfig()), make_batch(3))
-    assert logs.close({KEY: 3})
+    append(logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), is_hidden), make_batch(3))
+    assert logs.close({HIDDEN_KEY if is_hidden else KEY: 3})
     return disk
 
 
-def crashes_during(work: Callable[[LogManager], object], *, is_removed: bool = False) -> Iterator[SimDisk]:
+def crashes_during(
+    work: Callable[[LogManager], object],
+    *,
+    is_removed: bool = False,
+    was_hidden: bool = False,
+    **view: UUID | None,
+) -> Iterator[SimDisk]:
     """Yield the disk after a power failure at each step of a start and `work`, and after their end."""
     for step in itertools.count(1):
-        disk, is_finished = disk_with_records().kill(), False
+        disk, is_finished = disk_with_records(is_hidden=was_hidden).kill(), False
         if is_removed:
-            disk.restore({}, "t-0")
+            disk.restore({}, log_directory(*(HIDDEN_KEY if was_hidden else KEY)))
 
         def fail(count: int, name: str, path: str, step: int = step) -> None:
             if count == step:
@@ -47,7 +55,7 @@ def crashes_during(work: Callable[[LogManager], object], *, is_removed: bool = F
 
         disk.on_operation = fail
         with contextlib.suppress(PowerLoss):
-            work(start(disk))
+            work(start(disk, **view))
             is_finished = True
         yield disk.crash(random.Random(step))
         if is_finished:
@@ -86,6 +94,54 @@ def test_a_new_topic_does_not_inherit_the_loss_of_an_earlier_one():
 def test_an_interrupted_rename_is_no_loss(topic_id, hidden):
     for disk in crashes_during(lambda logs: logs.open_or_create(*KEY, topic_id, LogConfig(), hidden)):
         assert start(disk, topic_id).lost == {}
+
+
+VIEWS = {
+    "visible": {"assigned": TOPIC_ID},
+    "deleted": {"assigned": None, "hidden": TOPIC_ID},
+    "recreated": {"assigned": NEXT_TOPIC_ID, "hidden": TOPIC_ID},
+}
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+@pytest.mark.parametrize("was_hidden", [True, False])
+@pytest.mark.parametrize(("at_start", "later"), list(itertools.product(VIEWS, ("visible", "deleted"))))
+def test_a_loss_follows_its_topic_through_a_deletion_and_an_undelete(is_removed, was_hidden, at_start, later):
+    is_hidden = later != "visible"
+
+    def use(logs: LogManager) -> None:
+        if not is_hidden:
+            logs.create([NewLog(*KEY, TOPIC_ID, tiered=False)])
+        logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), is_hidden)
+
+    for disk in crashes_during(use, is_removed=is_removed, was_hidden=was_hidden, **VIEWS[at_start]):
+        logs = start(disk, **VIEWS[later])
+        use(logs)
+        if is_removed:
+            assert logs.lost.get(HIDDEN_KEY if is_hidden else KEY) == 3
+        else:
+            assert logs.lost == {}
+
+
+def test_an_emptied_directory_stays_lost_when_its_topic_is_deleted():
+    disk = disk_with_records()
+    for name in disk.listdir("t-0"):
+        disk.remove(f"t-0/{name}")
+    for seed in range(2):
+        logs = start(disk, **VIEWS["deleted"])
+        logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+        assert logs.lost[HIDDEN_KEY] == 3
+        disk = disk.crash(random.Random(seed))
+
+
+def test_the_removed_logs_of_two_topics_with_one_name_are_both_lost():
+    disk = disk_with_records(is_hidden=True)
+    logs = start(disk, **VIEWS["recreated"])
+    append(logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig()), make_batch(2))
+    assert logs.close({KEY: 2})
+    for key in (KEY, HIDDEN_KEY):
+        disk.restore({}, log_directory(*key))
+    assert start(disk, **VIEWS["recreated"]).lost == {KEY: 2, HIDDEN_KEY: 3}
 
 
 def test_a_diverged_log_is_either_in_place_or_lost_and_is_purged_with_its_topic():
