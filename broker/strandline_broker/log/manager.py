@@ -151,6 +151,8 @@ class LogManager:
         """The offset that each lost log had reached."""
         self.missing: set[TopicPartition] = set()
         """The lost logs that have no directory, and so no topic id, until `recreate_missing`."""
+        self.emptied: set[TopicPartition] = set()
+        """The lost logs whose directory has neither records nor a topic id, until `recreate_missing`."""
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
         """The reason why each of these logs could not be opened."""
@@ -263,6 +265,12 @@ class LogManager:
                 self.offline[key] = str(error)
         if journal_losses:
             self._store_journal_losses(journal_losses)
+        self.emptied = {key for key in self.lost if self._is_blank(key)}
+
+    def _is_blank(self, key: TopicPartition) -> bool:
+        """Return whether a log is open and has neither records nor a topic id."""
+        log = self.logs.get(key)
+        return log is not None and log.end_offset == 0 and key not in self._topic_ids
 
     def _find_missing(self, present: set[TopicPartition]) -> None:
         """Record as lost and missing each log that has a checkpointed offset but no directory."""
@@ -457,10 +465,14 @@ class LogManager:
             logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
             self._recreate(key, topic_id)
         self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
+        self.emptied.clear()
 
     def _first_missing(self, keys: Iterable[TopicPartition], topic_id: UUID) -> TopicPartition | None:
-        """Return the first of a log's possible keys whose directory has disappeared, or None."""
+        """Return the first of a log's possible keys whose directory has disappeared or was emptied, or None."""
         for key in keys:
+            _, partition = key
+            if key in self.emptied and self._key_of(topic_id, partition) is None:
+                return key
             if key in self.missing and not self._was_renamed(key, topic_id):
                 return key
         return None
@@ -491,7 +503,7 @@ class LogManager:
         self._disk.makedirs(directory)
         self._disk.write_atomic(f"{directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id))
         self._topic_ids[key] = topic_id
-        self.missing.remove(key)
+        self.missing.discard(key)
 
     def forget_losses(self, keys: Collection[TopicPartition]) -> None:
         """Durably accept that these lost logs end where they do now. Blocks. Raises DiskError."""
@@ -619,7 +631,7 @@ class LogManager:
         # The visible name may have belonged to another topic, whose checkpoint entries must be gone before its reuse.
         if not hidden:
             self._rewrite_stale_checkpoints()
-        is_free = not self._disk.exists(directory)
+        is_free = not self._disk.exists(directory) or self._is_blank(key)
         if is_free and self._topic_ids.get(other_key) == topic_id:
             self._rename(other_key, key, topic_id)
             return True
@@ -734,7 +746,11 @@ class LogManager:
 
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
+        if self._is_blank(new):
+            self.delete([new])  # a crash has interrupted its creation
         self._set_aside_inline(old)
+        if old in self.offline:
+            self._copy_recovery_point(old, new)
         old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
         with self._lost_under_both_keys(old, new):
             self._disk.rename(old_path, new_path)
@@ -761,6 +777,13 @@ class LogManager:
                     offsets[new] = offsets.pop(old)
         self._sync_names()
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
+
+    def _copy_recovery_point(self, old: TopicPartition, new: TopicPartition) -> None:
+        """Checkpoint an unopened log's recovery point under its next key, because the log may be lost. Raises DiskError."""
+        self._checkpoints_stale = True
+        with self.checkpoint_lock:
+            points = self._current_recovery_points()
+            self.write_offsets(RECOVERY_POINTS, points | {new: points.get(old, 0)})
 
     @contextmanager
     def _lost_under_both_keys(self, old: TopicPartition, new: TopicPartition) -> Iterator[None]:

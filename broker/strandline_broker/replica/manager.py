@@ -455,7 +455,7 @@ class ReplicaManager:
         At startup, call this while the view still has the state that was saved on disk. A missing log is known only by its
         topic's name, and in a newer state that name may belong to another topic.
         """
-        if not self._logs.missing:
+        if not self._logs.missing and not self._logs.emptied:
             return
         visible = dict(self._assigned_logs(self._view.topics.values()))
         hidden = self._assigned_logs(self._view.hidden_topics.values())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import random
 from collections.abc import Callable, Iterator
@@ -168,3 +169,37 @@ def test_a_directory_from_before_a_cleaning_is_cleaned_again(has_grown):
     assert start(disk).cleaned[KEY] == 3
     disk.restore(backup, "t-0")
     assert start(disk).cleaned[KEY] == 0
+
+
+@pytest.mark.parametrize("at_start", VIEWS)
+def test_an_emptied_directory_stays_lost_when_its_name_is_reused(at_start):
+    disk = disk_with_records()
+    for name in disk.listdir("t-0"):
+        disk.remove(f"t-0/{name}")
+    logs = start(disk, **VIEWS[at_start])
+    logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig())
+    logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+    assert logs.lost.get(HIDDEN_KEY) == 3
+
+
+@pytest.mark.parametrize("is_name_reused", [True, False])
+def test_a_deleted_topics_log_replaces_a_half_created_hidden_directory(is_name_reused):
+    disk = SimDisk()
+    disk.makedirs(log_directory(*HIDDEN_KEY))
+    logs = start(disk)
+    append(logs.open_or_create(*KEY, TOPIC_ID, LogConfig()), make_batch(3))
+    if is_name_reused:
+        logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig())
+    assert logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True).end_offset == 3
+
+
+def test_a_lost_log_stays_lost_if_it_is_renamed_while_offline():
+    disk = disk_with_records()
+    disk.restore({}, "t-0")
+    start(disk)
+    disk = disk.kill()
+    disk.fail_next("create", errno.ENOSPC, path_part="t-0/")
+    logs = start(disk)
+    assert KEY in logs.offline
+    logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+    assert start(disk.kill(), **VIEWS["deleted"]).lost == {HIDDEN_KEY: 3}
