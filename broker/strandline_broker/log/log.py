@@ -83,6 +83,7 @@ from strandline_broker.log.segment import (
     Segment,
     TornAppend,
 )
+from strandline_broker.log.small_files import EPOCHS
 from strandline_broker.log.snapshot_files import SnapshotFiles
 from strandline_broker.log.transactions import ALL_SETTLED, DamagedIndex
 from strandline_broker.log.validate import validate_client_batch
@@ -1455,12 +1456,10 @@ class Log:
             self._lower_recovery_point(min(offset, self.start_offset))
             while self.segments:
                 self.segments.pop().remove()
+            self._erase_history()
             segment = self._new_segment(offset)
             segment.create()
             self.set_segments([segment])
-            self.epochs.clear()
-            # A snapshot at `offset` would keep transactions open whose markers the leader may have removed.
-            self.snapshots.remove_all()
             self.boundaries.reset_local_start(offset)
             self._finish_truncation()
             self.changes.add(partial(self.compaction.reset, 0))
@@ -1469,6 +1468,23 @@ class Log:
         except OSError as error:
             self.fail(f"reset to {offset} failed: {error}")
             self._raise_offline()
+
+    def _erase_history(self) -> None:
+        """Durably remove the snapshots and the leader epochs of a log without segments. Raises DiskError.
+
+        This precedes the new segment. After a crash, the old epochs would otherwise make that segment look initialized.
+        """
+        # A snapshot at the new start would keep transactions open whose markers the leader may have removed.
+        self.snapshots.remove_all()
+        self._take_over_epoch_writes()
+        if self.epochs or self.epochs.dirty:
+            self.changes.add(self._write_empty_epochs)
+        self.epochs.clear()
+
+    def _write_empty_epochs(self) -> None:
+        self.disk.sync_dir(self.directory)  # The removed segments must not return without their epochs.
+        with self.small_files_lock:
+            EPOCHS.write(self.disk, self.directory, [])
 
     def _install_state(
         self, offset: int, epochs: list[tuple[int, int]], producers: list[ProducerEntry]
@@ -1483,14 +1499,14 @@ class Log:
         self.producers.load(producers, offset, self.now_ms)
         self.take_snapshot()
         self.sync()
+        if self.keeper is not None:
+            # Recovery ignores snapshots above the recorded recovery point.
+            self.changes.add(partial(self.keeper.store_recovery_point, self, offset))
         for epoch, start in epochs:
             if start < offset:
                 self.epochs.assign(epoch, start)
         self.epochs.truncate_from_start(self.tier.wanted_start if self.tier is not None else offset)
         self.sync()
-        if self.keeper is not None:
-            # Recovery ignores snapshots above the recorded recovery point.
-            self.changes.add(partial(self.keeper.store_recovery_point, self, offset))
 
     # -- the log start ---------------------------------------------------------------------------------------
 
@@ -1604,11 +1620,17 @@ class Log:
             if not earlier.is_step:
                 self._dirty_files.extend(earlier.files)
                 self.dirty_directories.update(earlier.directories)
-                self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
-                earlier.small_files = ()  # superseded by the files written here
                 # This matches no `sync_round`, so the earlier sync does not advance `synced_end`.
                 earlier.round = -1
+        self._take_over_epoch_writes()
         return self.begin_sync()
+
+    def _take_over_epoch_writes(self) -> None:
+        """Keep the flusher's syncs in flight from overwriting newer epochs. The caller must write the epochs instead."""
+        for earlier in self._in_flight:
+            if earlier.small_files and not earlier.is_step:
+                earlier.small_files = ()
+                self.epochs.dirty = True
 
     # -- the journal -----------------------------------------------------------------------------------------
 
