@@ -219,6 +219,11 @@ def is_opted_out(config: Mapping[str, str]) -> bool:
     )
 
 
+def uploads_snapshots(part: PartitionSet) -> bool:
+    """Whether a slice's coordinators upload group offsets. An internal topic that a write-back has hidden has none."""
+    return part.topic_name in SNAPSHOT_TOPICS and not part.deleting
+
+
 def uploads_records(part: PartitionSet) -> bool:
     """Whether a flush uploads the records of this slice."""
     return part.topic_name not in INTERNAL_TOPICS and not is_opted_out(part.config)
@@ -267,7 +272,7 @@ def slice_duties(part: PartitionSet) -> SliceDuties:
     to the bucket. An offline partition of a deleted topic is omitted, so that it cannot block the flush.
     """
     by_leader: dict[int, dict[int, int]] = {}
-    has_data = uploads_records(part) or part.topic_name in SNAPSHOT_TOPICS
+    has_data = uploads_records(part) or uploads_snapshots(part)
     for index, state in enumerate(part.partitions, part.first_partition):
         if part.deleting and state.leader == NO_LEADER:
             continue

@@ -28,8 +28,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica.partition import Alignment, Marker
 from strandline_broker.tiering.scrub import BucketScrub
-from strandline_cluster.flush import FlushReport, describe, uploads_records
-from strandline_cluster.internal_topics import SNAPSHOT_TOPICS
+from strandline_cluster.flush import FlushReport, describe, uploads_records, uploads_snapshots
 from strandline_tiered.formats.flush_digest import combine, format_digest, partition_digest
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.stores.object_store import ObjectStoreError
@@ -197,7 +196,7 @@ class FlushProgress:
     def _flush_data(self, duty: Duty) -> _Waiting | _Flushed:
         """Advance the upload of a partition's records or group offsets, if it uploads either."""
         part = duty.part
-        has_snapshots = part.topic_name in SNAPSHOT_TOPICS
+        has_snapshots = uploads_snapshots(part)
         if not has_snapshots and not uploads_records(part):
             return _Flushed()
         partition = self._replicas.find_for_broker(part.topic_id.bytes, duty.partition)
