@@ -98,6 +98,11 @@ class ComparedCoordinator(Coordinator):
         self.log = whole
         if getattr(self.group, "must_rebalance_on_load", False):
             raise KnownDifferenceError("the rebalance of a downgrade survives a failover")
+        if (
+            getattr(self.group, "group_type", None) == "classic"
+            and self.group.generation == self._moving_epoch
+        ):
+            raise KnownDifferenceError("a downgrade stores what the members own instead of their targets")
         self.shard._rng = self._uuids
         self._sent.clear()
         settings = {

@@ -12,17 +12,35 @@ import random
 import subprocess
 import sys
 from collections import Counter
+from functools import partial
 
 import pytest
 from benchmarks.kafka_jars import KAFKA_VERSION
 from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifferenceError
 from tests.foreign.java_programs import program_command
-from tests.harness.group.consumers import RandomClients
+from tests.harness.group.consumers import GROUP, RandomClients
 
 from strandline_broker.group.config import GroupConfig
 
 pytestmark = pytest.mark.foreign
 STEPS = 150
+STEPS_AFTER_ROLLBACK = 20
+
+
+def draw_steps(clients, rng):
+    """Yield the steps of a sequence. A downgrade is rare by chance, so every sequence has a rollback of its clients."""
+    coordinator = clients.coordinator
+
+    def random_steps(count):
+        for _ in range(count):
+            yield partial(coordinator.reload, rng) if rng.random() < 0.02 else clients.step
+
+    yield from random_steps(STEPS)
+    if coordinator.shard.is_consumer_group(GROUP):
+        for member_id, member in list(coordinator.group.members.items()):
+            if not member.classic:
+                yield partial(clients.remove_member, member_id, member.instance_id)
+    yield from random_steps(STEPS_AFTER_ROLLBACK)
 
 
 def run_sequence(oracle, seed, counts):
@@ -35,11 +53,8 @@ def run_sequence(oracle, seed, counts):
     coordinator = ComparedCoordinator(oracle, config, counts, a=rng.randint(1, 12), b=5, c=3)
     clients = RandomClients(coordinator, rng)
     try:
-        for _ in range(STEPS):
-            if rng.random() < 0.02:
-                coordinator.reload(rng)
-            else:
-                clients.step()
+        for step in draw_steps(clients, rng):
+            step()
             coordinator.compare()
             counts["steps"] += 1
     except KnownDifferenceError as difference:
@@ -57,7 +72,8 @@ def test_the_shard_and_kafkas_coordinator_agree():
         failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
     sys.stdout.writelines((f"{count:8} {name}\n" for name, count in sorted(counts.items())))
     assert not failures, f"{len(failures)} sequences differ:\n\n" + "\n\n".join(failures[:3])
-    assert all(counts[name] for name in ("conversions to classic", "conversions to consumer", "failovers"))
+    for name in ("conversions to classic", "conversions to consumer", "failovers"):
+        assert counts[name], f"the sequences had no {name}"
     for measure, tolerance in (("squared loads", 1.01), ("moves", 1.05)):
         name = f"uniform, different subscriptions: {measure}"
         assert counts[f"{name}, Strandline"] <= tolerance * counts[f"{name}, Kafka"]

@@ -266,6 +266,11 @@ class RandomClients:
         }
         rng.choices(list(actions), list(actions.values()))[0](rng.choice(self.consumers))
 
+    def remove_member(self, member_id, instance_id):
+        """Stop a member's process, and remove the member as an administrator does."""
+        self.consumers = [consumer for consumer in self.consumers if consumer.member_id != member_id]
+        self.coordinator.send(LeaveRequest(GROUP, (LeavingMember(member_id, instance_id),)))
+
     def _add(self):
         rng = self.rng
         self._count += 1
