@@ -24,7 +24,6 @@ from tests.harness.search import seeds
 from strandline_broker.log import damage, producers, recovery
 from strandline_broker.log import manager as manager_module
 from strandline_broker.log.changes import FileChanges
-from strandline_broker.log.checkpoints import read_offsets
 from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.producers import ProducerState
@@ -239,12 +238,7 @@ def _forget_producers() -> ExitStack:
 def _inherit_checkpoints() -> ExitStack:
     """A new topic finds the offsets of a deleted one of its name."""
     stack = _break(LogManager, "_forget", _nothing)
-    read = read_offsets
-    stack.enter_context(
-        mock.patch.object(
-            LogManager, "_read_offsets", lambda self, name, _: read(self._disk, self._path(name))
-        )
-    )
+    stack.enter_context(mock.patch("strandline_broker.log.manager._select", lambda offsets, _: dict(offsets)))
     return stack
 
 

@@ -152,10 +152,10 @@ def damaged_indexes(data: bytes) -> None:
 def offset_checkpoint(data: bytes) -> None:
     disk = SimDisk()
     disk.write_atomic("f", data)
-    offsets = checkpoints.read_offsets(disk, "f")
-    if all(topic.isascii() for topic, _ in offsets):
-        disk.write_atomic("f", checkpoints.encode_offsets(offsets))
-        assert checkpoints.read_offsets(disk, "f") == offsets
+    entries = checkpoints.read_offset_entries(disk, "f")
+    if all(topic.isascii() for topic, _ in entries.offsets):
+        disk.write_atomic("f", checkpoints.encode_offsets(entries.offsets, entries.topic_ids))
+        assert checkpoints.read_offset_entries(disk, "f") == entries
 
 
 def epoch_checkpoint(data: bytes) -> None:
@@ -204,7 +204,10 @@ LOG_TARGETS = (
         "damaged-indexes", damaged_indexes, (), (b"\0" + _pack(_INDEXES), b"\0\xff\xff" + _pack(_INDEXES))
     ),
     Target(
-        "offset-checkpoint", offset_checkpoint, (CorruptCheckpoint,), (b"0\n2\nt 0 5\nt 1 7\n", b"0\n0\n")
+        "offset-checkpoint",
+        offset_checkpoint,
+        (CorruptCheckpoint,),
+        (b"0\n3\nt 0 5\n@AAAAAAAAAAAAAAAAAAAAAQ 0 0\nt 1 7\n", b"0\n0\n"),
     ),
     Target("epoch-checkpoint", epoch_checkpoint, (CorruptCheckpoint,), (b"0\n2\n0 0\n3 17\n",)),
     Target("start-checkpoint", start_checkpoint, (CorruptCheckpoint,), (b"0\n1\n17\n",)),

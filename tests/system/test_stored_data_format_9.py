@@ -21,6 +21,7 @@ from uuid import UUID
 import pytest
 from pyiceberg.types import NestedField, StringType
 from tests.harness.archives import read_archive
+from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.group_requests import committed, coordinator
 from tests.harness.in_process import run
 from tests.harness.log.journal_bench import rings_on, tokens_on
@@ -35,6 +36,7 @@ from tests.harness.stored_clusters import (
     opened,
 )
 
+from strandline_broker.log.checkpoints import RECOVERY_POINTS, read_offset_entries
 from strandline_broker.log.journal import ring_files
 from strandline_broker.monitoring.group_lag import GroupLags
 from strandline_broker.server.slowness import probes
@@ -50,6 +52,10 @@ from strandline_cluster.model.table import LastErrors
 ARCHIVE = Path(__file__).with_name("data") / "format-9.tar.xz"
 SETTLED_VALUES = [b"record %d" % offset for offset in range(30)]
 JOURNALED_VALUES = [b"journaled first", b"journaled large" * 1000, b"journaled last"]
+CHECKPOINT_WITH_TOPIC_IDS = (
+    b"0\n6\nc 0 8\n@AAAAAAAAAAAAAAAAAAAAAQ 0 0\na 0 5\na 1 6\n@AAAAAAAAAAAAAAAAAAAAAg 0 0\nb 0 7"
+    b"\t\t \t \t \t \t\t\t   \t \t\t\t\t\t  \t\t\t \t\t\t\t \t\n"
+)
 COMMITTED_OFFSETS = (0, 1, 6, 7, 12, 13, 18, 19)
 
 
@@ -98,6 +104,14 @@ def test_the_last_records_are_lost_without_the_replay(files, tmp_path, monkeypat
             assert await cluster.values() == SETTLED_VALUES
 
     run(test())
+
+
+def test_a_checkpoints_entries_have_the_topic_id_before_them():
+    disk = SimDisk()
+    disk.write_atomic(RECOVERY_POINTS, CHECKPOINT_WITH_TOPIC_IDS)
+    entries = read_offset_entries(disk, RECOVERY_POINTS)
+    assert entries.offsets == {("a", 0): 5, ("a", 1): 6, ("b", 0): 7, ("c", 0): 8}
+    assert entries.topic_ids == {("a", 0): UUID(int=1), ("a", 1): UUID(int=1), ("b", 0): UUID(int=2)}
 
 
 def test_only_the_merged_object_has_its_records(files):

@@ -17,6 +17,9 @@ version, which is 0, a line with the number of entries, and then one line for ea
 | `abort-counts` | `<base offset> <count>` |
 | `log-start-offset`, `tier-log-start`, `compaction-history` | one or more numbers, on a single line |
 
+In a checkpoint of the whole volume, the entry `@<topic id> 0 0` gives the topic id of the entries after it. Kafka and
+earlier versions read it as offset 0 of a partition that does not exist, which has no effect.
+
 `partition.metadata` has a format of its own: the lines `version: 0` and `topic_id: <22 characters of URL-safe base64>`.
 
 The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content. A file ends
@@ -27,6 +30,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -41,6 +45,7 @@ RECOVERY_POINTS = "recovery-point-offset-checkpoint"
 LOG_STARTS = "log-start-offset-checkpoint"
 HIGH_WATERMARKS = "replication-offset-checkpoint"
 CLEANER_OFFSETS = "cleaner-offset-checkpoint"
+_TOPIC_ID_PREFIX = "@"  # not legal in a topic name
 
 TopicPartition = tuple[str, int]
 AbortsBySegment = dict[int, int]
@@ -51,6 +56,15 @@ GuardedRanges = tuple[tuple[int, int], ...]
 
 class CorruptCheckpoint(ValueError):  # noqa: N818 # named for the condition
     """The content of a checkpoint file is malformed, or does not match its checksum."""
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetEntries:
+    """The content of a checkpoint of the whole volume."""
+
+    offsets: Mapping[TopicPartition, int]
+    topic_ids: Mapping[TopicPartition, UUID]
+    """The topic ids of those entries that have one."""
 
 
 def _encode(lines: Iterable[str]) -> bytes:
@@ -100,20 +114,50 @@ def _encode_pairs(pairs: tuple[tuple[int, int], ...]) -> bytes:
     return with_checksum(header + lines)
 
 
-def encode_offsets(offsets: Mapping[TopicPartition, int]) -> bytes:
-    """Encode an offset checkpoint."""
-    return _encode(f"{topic} {partition} {offset}" for (topic, partition), offset in sorted(offsets.items()))
+def encode_offsets(
+    offsets: Mapping[TopicPartition, int], topic_ids: Mapping[TopicPartition, UUID] | None = None
+) -> bytes:
+    """Encode an offset checkpoint. The entries without a topic id come first."""
+    lines_by_id: dict[UUID | None, list[str]] = {None: []}
+    for (topic, partition), offset in sorted(offsets.items()):
+        topic_id = topic_ids.get((topic, partition)) if topic_ids else None
+        lines_by_id.setdefault(topic_id, []).append(f"{topic} {partition} {offset}")
+    lines = []
+    for topic_id, topic_lines in lines_by_id.items():
+        if topic_id is not None:
+            lines.append(f"{_TOPIC_ID_PREFIX}{_encode_topic_id(topic_id)} 0 0")
+        lines.extend(topic_lines)
+    return _encode(lines)
+
+
+def read_offset_entries(disk: Disk, path: str) -> OffsetEntries:
+    """Read an offset checkpoint. A missing file counts as empty. Raises CorruptCheckpoint."""
+    try:
+        return _decode_offset_entries(disk.read_bytes(path))
+    except FileNotFoundError:
+        return OffsetEntries({}, {})
+    except ValueError as error:
+        raise CorruptCheckpoint(f"{path}: {error}") from error
+
+
+def _decode_offset_entries(data: bytes) -> OffsetEntries:
+    offsets: dict[TopicPartition, int] = {}
+    topic_ids: dict[TopicPartition, UUID] = {}
+    topic_id: UUID | None = None
+    for topic, partition, offset in _decode(data):
+        if topic.startswith(_TOPIC_ID_PREFIX):
+            topic_id = _decode_topic_id(topic.removeprefix(_TOPIC_ID_PREFIX))
+            continue
+        key = (topic, int(partition))
+        offsets[key] = int(offset)
+        if topic_id is not None:
+            topic_ids[key] = topic_id
+    return OffsetEntries(offsets, topic_ids)
 
 
 def read_offsets(disk: Disk, path: str) -> dict[TopicPartition, int]:
-    """Read an offset checkpoint. A missing file counts as empty. Raises CorruptCheckpoint."""
-    try:
-        entries = _decode(disk.read_bytes(path))
-        return {(topic, int(partition)): int(offset) for topic, partition, offset in entries}
-    except FileNotFoundError:
-        return {}
-    except ValueError as error:
-        raise CorruptCheckpoint(f"{path}: {error}") from error
+    """Read an offset checkpoint without its topic ids. Raises CorruptCheckpoint."""
+    return dict(read_offset_entries(disk, path).offsets)
 
 
 def encode_epochs(epochs: Iterable[tuple[int, int]]) -> bytes:
@@ -177,8 +221,7 @@ def decode_numbers(data: bytes, count: int) -> list[int]:
 
 def encode_partition_metadata(topic_id: UUID) -> bytes:
     """Encode a `partition.metadata` file."""
-    text = base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
-    return with_checksum(f"version: 0\ntopic_id: {text}".encode())
+    return with_checksum(f"version: 0\ntopic_id: {_encode_topic_id(topic_id)}".encode())
 
 
 def decode_partition_metadata(data: bytes) -> UUID:
@@ -186,7 +229,15 @@ def decode_partition_metadata(data: bytes) -> UUID:
     try:
         lines = verified(data).decode("ascii").splitlines()
         values = dict(line.split(": ", 1) for line in lines if line)
-        # Kafka omits the padding of base64, but Python's decoder requires it.
-        return UUID(bytes=base64.urlsafe_b64decode(values["topic_id"].strip() + "=="))
+        return _decode_topic_id(values["topic_id"].strip())
     except (ValueError, KeyError) as error:
         raise CorruptCheckpoint(f"partition.metadata: {error}") from error
+
+
+def _encode_topic_id(topic_id: UUID) -> str:
+    return base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
+
+
+def _decode_topic_id(text: str) -> UUID:
+    # Kafka omits the padding of base64, but Python's decoder requires it.
+    return UUID(bytes=base64.urlsafe_b64decode(text + "=="))

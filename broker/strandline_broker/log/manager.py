@@ -12,9 +12,10 @@ or if its directory is missing, for example because the volume was replaced. The
 replica no longer has records that it acknowledged. The checkpoint therefore keeps the old recovery point, and every start
 finds the loss again, until the caller has recorded the loss in the cluster store and calls `forget_losses`.
 
-Checkpoint entries are keyed by name, not by topic id. A new log that inherited the entries of a deleted one would appear
-lost or start at a wrong offset. Much of this module therefore ensures that old entries are durably gone before a name is
-used again. `names.py` describes the directory names, and design section 11.2 describes lost logs.
+Recovery points and high watermarks are checkpointed with topic ids, so a start finds their logs under any name
+(`inventory.py`). The other checkpoints, and earlier versions, identify a log only by its name. A new log that inherited the
+entries of a deleted one would start at a wrong offset, so old entries are durably removed before a name is used again.
+`names.py` describes the directory names, and design section 11.2 describes lost logs.
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
 call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
@@ -28,7 +29,7 @@ import json
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -42,15 +43,17 @@ from strandline_broker.log.checkpoints import (
     LOG_STARTS,
     RECOVERY_POINTS,
     CorruptCheckpoint,
+    OffsetEntries,
     TopicPartition,
     decode_partition_metadata,
     encode_offsets,
     encode_partition_metadata,
-    read_offsets,
+    read_offset_entries,
 )
 from strandline_broker.log.checksums import has_checksum
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, FileCache
+from strandline_broker.log.inventory import Inventory
 from strandline_broker.log.journal.ring_files import RingFiles
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
@@ -137,7 +140,7 @@ class LogManager:
         self._starts: dict[TopicPartition, int] = {}
         self._high_watermarks: dict[TopicPartition, int] = {}
         # The known content of each checkpoint file, by its name.
-        self._written: dict[str, Mapping[TopicPartition, int]] = {}
+        self._written: dict[str, OffsetEntries] = {}
         # The topic id in each log's directory, whether or not the log is open.
         self._topic_ids: dict[TopicPartition, UUID] = {}
         # The last leader epoch of each closed log.
@@ -149,10 +152,11 @@ class LogManager:
         self._diverged: dict[str, UUID] = {}
         self.lost: dict[TopicPartition, int] = {}
         """The offset that each lost log had reached."""
-        self.missing: set[TopicPartition] = set()
-        """The lost logs that have no directory, and so no topic id, until `recreate_missing`."""
-        self.emptied: set[TopicPartition] = set()
-        """The lost logs whose directory has neither records nor a topic id, until `recreate_missing`."""
+        self.missing: dict[TopicPartition, UUID | None] = {}
+        """The lost logs whose directories were removed or emptied, until `recreate_missing`.
+
+        The value is the topic id, or None if the checkpoints have none.
+        """
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
         """The reason why each of these logs could not be opened."""
@@ -221,14 +225,9 @@ class LogManager:
             self._disk.makedirs(self._root)
         self.clean_start = self._consume_clean_shutdown_marker()
         names = self._disk.listdir(self._root)
-        # A new log must not inherit the checkpoint entries of a deleted log with the same name.
         keys = {name: parse_log_directory(name) or parse_hidden_directory(name) for name in names}
         present = {key for key in keys.values() if key is not None}
-        self._find_missing(present)
-        self._recovery_points = self._read_offsets(RECOVERY_POINTS, present)
-        self._starts = self._read_offsets(LOG_STARTS, present)
-        self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
-        self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
+        self._load_checkpoints(self._identify_directories(sorted(present)))
         self.spares.remove_all()
         self.rings.find(self._path(log_directory(*key)) for key in present)
         # A killed process may have left unsynced entries in any directory. With many logs, one sync of the whole file
@@ -265,23 +264,72 @@ class LogManager:
                 self.offline[key] = str(error)
         if journal_losses:
             self._store_journal_losses(journal_losses)
-        self.emptied = {key for key in self.lost if self._is_blank(key)}
+
+    def _identify_directories(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, UUID | None]:
+        """Return the topic id in each directory that is not blank, or None if the id is absent or cannot be read."""
+        directories: dict[TopicPartition, UUID | None] = {}
+        for key in keys:
+            try:
+                topic_id = self._read_topic_id(self._path(log_directory(*key)))
+                if topic_id is not None or not self._is_blank(key):
+                    directories[key] = topic_id
+            except (OSError, CorruptCheckpoint):
+                directories[key] = None  # `open` reports the error when it opens this log
+        return directories
 
     def _is_blank(self, key: TopicPartition) -> bool:
-        """Return whether a log is open and has neither records nor a topic id."""
-        log = self.logs.get(key)
-        return log is not None and log.end_offset == 0 and key not in self._topic_ids
+        """Return whether a directory exists, but has no topic id and no sign of records. Raises DiskError.
 
-    def _find_missing(self, present: set[TopicPartition]) -> None:
-        """Record as lost and missing each log that has a checkpointed offset but no directory."""
+        Either its creation was interrupted, or its files were removed.
+        """
+        directory = self._path(log_directory(*key))
+        if not self._disk.exists(directory):
+            return False
+        names = self._disk.listdir(directory)
+        first_segment = file_name(0, LOG_SUFFIX)
+        has_other_segments = any(LOG_SUFFIX in name for name in names if name != first_segment)
+        if PARTITION_METADATA in names or has_other_segments:
+            return False
+        if first_segment not in names:
+            return True
+        with closing(self._disk.open(f"{directory}/{first_segment}")) as file:
+            return file.size() == 0
+
+    def _load_checkpoints(self, directories: Mapping[TopicPartition, UUID | None]) -> None:
+        """Load the checkpointed offsets of these directories, and record the other listed logs as lost and missing."""
+        stored = {
+            name: self._read_checkpoint(name)
+            for name in (RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS)
+        }
+        inventory = Inventory(directories)
+        points = inventory.match(stored[RECOVERY_POINTS])
+        high_watermarks = inventory.match(stored[HIGH_WATERMARKS])
+        self._topic_ids = {key: topic_id for key, topic_id in directories.items() if topic_id is not None}
+        self.missing = inventory.missing
         # With `flush: Replicated`, a log may have a high watermark long before its first sync.
-        for name in (HIGH_WATERMARKS, RECOVERY_POINTS):
-            with suppress(CorruptCheckpoint):  # `_read_offsets` reports it
-                offsets = read_offsets(self._disk, self._path(name))
-                for key, offset in offsets.items():
-                    if offset and key not in present:
-                        self.lost[key] = offset
-        self.missing = set(self.lost)
+        self.lost = {key: points.get(key) or high_watermarks[key] for key in self.missing}
+        self._recovery_points = _select(points, directories)
+        self._high_watermarks = _select(high_watermarks, directories)
+        unchanged_keys = directories.keys() - inventory.outdated_keys
+        self._starts = _select(stored[LOG_STARTS].offsets, unchanged_keys)
+        self.cleaned = _select(stored[CLEANER_OFFSETS].offsets, unchanged_keys)
+        self._update_checkpoints(stored)
+
+    def _update_checkpoints(self, stored: Mapping[str, OffsetEntries]) -> None:
+        """Rewrite the checkpoint files that have outdated entries or lack topic ids. Raises DiskError."""
+        # The order matters after a crash. Only the last two files show which keys of the first two are outdated, and a
+        # loss must be in the recovery points before it leaves the high watermarks.
+        for name, offsets in (
+            (LOG_STARTS, self._starts),
+            (CLEANER_OFFSETS, self.cleaned),
+            (RECOVERY_POINTS, self._recovery_points | self.lost),
+            (HIGH_WATERMARKS, self._high_watermarks),
+        ):
+            if offsets != stored[name].offsets:
+                self.write_offsets(name, offsets)
+            elif stored[name].topic_ids != self._topic_ids_to_store(name, offsets):
+                with suppress(OSError):  # a start must work on a full disk, and the next checkpoint retries
+                    self.write_offsets(name, offsets)
 
     def _note_diverged(self, name: str) -> None:
         """Remember the topic id of a `-diverged` directory, so that `purge` deletes the directory with its topic."""
@@ -303,20 +351,16 @@ class LogManager:
         self._disk.sync_dir(self._root)
         return clean
 
-    def _read_offsets(self, name: str, present: set[TopicPartition]) -> dict[TopicPartition, int]:
-        """Return a checkpoint's offsets for the `present` logs, and remove all other entries from its file."""
+    def _read_checkpoint(self, name: str) -> OffsetEntries:
+        """Return the entries of a checkpoint file, or no entries if the file is corrupt."""
         try:
-            offsets = read_offsets(self._disk, self._path(name))
+            entries = read_offset_entries(self._disk, self._path(name))
             if name == LOG_STARTS:
-                offsets = self._limit_unchecked_starts(offsets)
-            kept = {key: offset for key, offset in offsets.items() if key in present}
-            if len(kept) < len(offsets) or (name == RECOVERY_POINTS and self.lost):
-                # Rewrite the file now. Otherwise a crash before the next checkpoint could apply it to a new log.
-                self.write_offsets(name, kept)
-            return kept
+                return OffsetEntries(self._limit_unchecked_starts(dict(entries.offsets)), {})
+            return entries
         except CorruptCheckpoint as error:
             logger.warning("ignoring a corrupt checkpoint file: %s", error)
-            return {}
+            return OffsetEntries({}, {})
 
     def _limit_unchecked_starts(self, starts: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
         """Return the checkpointed log starts, lowered where they cannot be trusted.
@@ -444,41 +488,34 @@ class LogManager:
         """Decide what becomes of the logs in `missing`. Blocks. Raises DiskError.
 
         The arguments have the partitions that this broker should have, by topic name and with their topic ids. Each missing
-        log among them gets an empty directory and stays in `lost`. The other missing logs, and those that were only
-        renamed, are no longer treated as lost.
-
-        The broker saves a deletion or an undelete before it renames a log, so the log may be missing under either key.
+        log among them gets an empty directory and stays in `lost`. The other missing logs are no longer treated as lost.
         """
-        to_recreate: dict[TopicPartition, UUID] = {}
-        for key, topic_id in visible.items():
-            if missing_key := self._first_missing((key, hidden_log_key(*key, topic_id)), topic_id):
-                to_recreate[missing_key] = topic_id
-        for key, topic_id in hidden:
-            hidden_key = hidden_log_key(*key, topic_id)
-            if missing_key := self._first_missing((hidden_key, key), topic_id):
-                # Another topic may need the visible name.
-                self.lost[hidden_key] = self.lost[missing_key]
-                self.missing.add(hidden_key)
-                self._checkpoints_stale = True
-                to_recreate[hidden_key] = topic_id
-        for key, topic_id in sorted(to_recreate.items()):
-            logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
-            self._recreate(key, topic_id)
-        self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
-        self.emptied.clear()
-
-    def _first_missing(self, keys: Iterable[TopicPartition], topic_id: UUID) -> TopicPartition | None:
-        """Return the first of a log's possible keys whose directory has disappeared or was emptied, or None."""
-        for key in keys:
+        partitions = [*visible.items(), *hidden]
+        self._attribute_unidentified_losses(partitions)
+        assigned = {(topic_id, partition) for (_, partition), topic_id in partitions}
+        for key, topic_id in sorted(self.missing.items()):
             _, partition = key
-            if key in self.emptied and self._key_of(topic_id, partition) is None:
-                return key
-            if key in self.missing and not self._was_renamed(key, topic_id):
-                return key
-        return None
+            if topic_id is not None and (topic_id, partition) in assigned:
+                logger.error("%s is missing; it had reached offset %d", log_directory(*key), self.lost[key])
+                self._recreate(key, topic_id)
+        self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
+
+    def _attribute_unidentified_losses(self, partitions: Iterable[tuple[TopicPartition, UUID]]) -> None:
+        """Count a missing log that has no topic id against each of these partitions to which it may have belonged."""
+        unidentified = {key for key, topic_id in self.missing.items() if topic_id is None}
+        for visible_key, topic_id in partitions:
+            hidden_key = hidden_log_key(*visible_key, topic_id)
+            listed_key = hidden_key if hidden_key in self.missing else visible_key
+            if listed_key not in unidentified or self._was_renamed(listed_key, topic_id):
+                continue
+            is_taken = self.missing[listed_key] is not None
+            key = hidden_key if is_taken else listed_key
+            self.missing[key] = topic_id
+            self.lost[key] = self.lost[listed_key]
+            self._checkpoints_stale = True
 
     def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
-        """Return whether a missing log is in another directory, because a crash came before the next checkpoint."""
+        """Return whether a missing log whose checkpoint entries have no topic id appears to be in another directory."""
         _, partition = key
         for other_key, other_id in self._topic_ids.items():
             _, other_partition = other_key
@@ -490,8 +527,7 @@ class LogManager:
             is_listed = other_key in self._recovery_points and other_key in self._high_watermarks
             if other_key == hidden_log_key(*key, other_id) and not is_listed:
                 log = self.logs.get(other_key)
-                is_recreated = log is None and other_key in self.lost
-                if not is_recreated and (log is None or log.end_offset > 0):
+                if log is None or log.end_offset > 0:
                     return True
         return False
 
@@ -503,7 +539,7 @@ class LogManager:
         self._disk.makedirs(directory)
         self._disk.write_atomic(f"{directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id))
         self._topic_ids[key] = topic_id
-        self.missing.discard(key)
+        del self.missing[key]
 
     def forget_losses(self, keys: Collection[TopicPartition]) -> None:
         """Durably accept that these lost logs end where they do now. Blocks. Raises DiskError."""
@@ -515,7 +551,8 @@ class LogManager:
         except OSError:
             self.lost |= forgotten
             raise
-        self.missing.difference_update(keys)
+        for key in keys:
+            self.missing.pop(key, None)
 
     def move_diverged(self, topic_id: UUID, partition: int) -> str | None:
         """Move a log to a `-diverged` directory, and leave an empty, lost log in its place. Blocks. Raises DiskError.
@@ -539,7 +576,7 @@ class LogManager:
         self._disk.rename(self._path(name), self._path(target))
         self.rings.release(self._path(name))
         self._diverged[target] = topic_id
-        self.missing.add(key)
+        self.missing[key] = topic_id
         self._forget([key])
         self._recreate(key, topic_id)
         return target
@@ -636,16 +673,9 @@ class LogManager:
             self._rename(other_key, key, topic_id)
             return True
         self._check_may_create()
-        if self._is_unidentified_loss(other_key):
-            self.lost.setdefault(key, self.lost[other_key])
-            self._checkpoints_stale = True
         # The caller will create a new log, which must not inherit the checkpoint entries of an earlier one.
         self._rewrite_stale_checkpoints()
         return False
-
-    def _is_unidentified_loss(self, key: TopicPartition) -> bool:
-        """Return whether a lost log has lost its topic id too. It may then belong to any topic that can have this key."""
-        return key in self.lost and key not in self._topic_ids
 
     def create(self, new: Iterable[NewLog]) -> list[NewLog]:
         """Create those logs in `new` that do not exist yet, and return them. `open_or_create` opens them later.
@@ -725,7 +755,6 @@ class LogManager:
         return (
             key not in self.logs
             and hidden_key not in self._topic_ids
-            and not self._is_unidentified_loss(hidden_key)
             and not self._disk.exists(self._path(log_directory(*key)))
         )
 
@@ -747,24 +776,20 @@ class LogManager:
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
         if self._is_blank(new):
-            self.delete([new])  # a crash has interrupted its creation
+            self.delete([new])
         self._set_aside_inline(old)
-        if old in self.offline:
-            self._copy_recovery_point(old, new)
         old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
-        with self._lost_under_both_keys(old, new):
-            self._disk.rename(old_path, new_path)
+        self._disk.rename(old_path, new_path)
         self.rings.note_renamed(old_path, new_path)
         self._names_dirty = self._checkpoints_stale = True
-        self._topic_ids.pop(old, None)
-        self._topic_ids[new] = topic_id
         self._fresh.discard(old)
         if old in self._unrecovered:
             self._unrecovered.remove(old)
             self._unrecovered.add(new)
         self.offline.pop(old, None)
         with self.checkpoint_lock:
-            self.names_round += 1
+            self._topic_ids.pop(old, None)
+            self._topic_ids[new] = topic_id
             for offsets in (
                 self._recovery_points,
                 self._starts,
@@ -775,31 +800,9 @@ class LogManager:
             ):
                 if old in offsets:
                     offsets[new] = offsets.pop(old)
+            self.names_round += 1  # last, so that it also invalidates a snapshot from during these changes
         self._sync_names()
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
-
-    def _copy_recovery_point(self, old: TopicPartition, new: TopicPartition) -> None:
-        """Checkpoint an unopened log's recovery point under its next key, because the log may be lost. Raises DiskError."""
-        self._checkpoints_stale = True
-        with self.checkpoint_lock:
-            points = self._current_recovery_points()
-            self.write_offsets(RECOVERY_POINTS, points | {new: points.get(old, 0)})
-
-    @contextmanager
-    def _lost_under_both_keys(self, old: TopicPartition, new: TopicPartition) -> Iterator[None]:
-        """Checkpoint a loss under the new key before a rename, so that a start finds it under either. Raises DiskError."""
-        if old not in self.lost:
-            yield
-            return
-        self._checkpoints_stale = True
-        try:
-            with self.checkpoint_lock:
-                self.lost[new] = self.lost[old]
-                self.write_offsets(RECOVERY_POINTS, self._current_recovery_points())
-            yield
-        except OSError:
-            del self.lost[new]
-            raise
 
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
         """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).
@@ -927,19 +930,18 @@ class LogManager:
             return
         self._fresh.difference_update(keys)
         self._unrecovered.difference_update(keys)
-        for key in keys:
-            self._topic_ids.pop(key, None)
-            self._recovery_points.pop(key, None)
-            self._starts.pop(key, None)
-            self._last_epochs.pop(key, None)
-            self._high_watermarks.pop(key, None)
-            self.offline.pop(key, None)
-            if key not in self.missing:
-                self.lost.pop(key, None)
         with self.checkpoint_lock:
+            for key in keys:
+                self._topic_ids.pop(key, None)
+                self._recovery_points.pop(key, None)
+                self._starts.pop(key, None)
+                self._last_epochs.pop(key, None)
+                self._high_watermarks.pop(key, None)
+                self.cleaned.pop(key, None)
+                self.offline.pop(key, None)
+                if key not in self.missing:
+                    self.lost.pop(key, None)
             self.names_round += 1
-            for key in self.cleaned.keys() & keys:
-                del self.cleaned[key]
         self._checkpoints_stale = True
         try:
             self._rewrite_stale_checkpoints()
@@ -1087,11 +1089,19 @@ class LogManager:
         if name == RECOVERY_POINTS:
             offsets = {**offsets, **self.lost}
         offsets = {key: offset for key, offset in offsets.items() if offset or name == CLEANER_OFFSETS}
+        entries = OffsetEntries(offsets, self._topic_ids_to_store(name, offsets))
         # The cached copy is removed during the write, because the file's contents are unknown after a failure.
-        written_offsets = self._written.pop(name, None)
-        if written_offsets != offsets:
-            self._disk.write_atomic(self._path(name), encode_offsets(offsets))
-        self._written[name] = offsets
+        written_entries = self._written.pop(name, None)
+        if written_entries != entries:
+            self._disk.write_atomic(self._path(name), encode_offsets(offsets, entries.topic_ids))
+        self._written[name] = entries
+
+    def _topic_ids_to_store(self, name: str, keys: Iterable[TopicPartition]) -> dict[TopicPartition, UUID]:
+        """Return the topic ids for a checkpoint's entries. Only the files that can show a loss have them."""
+        if name not in (RECOVERY_POINTS, HIGH_WATERMARKS):
+            return {}
+        known = self.missing | self._topic_ids
+        return {key: topic_id for key in keys if (topic_id := known.get(key)) is not None}
 
     def forget_written(self, name: str) -> None:
         """Make the next checkpoint write a file even if its offsets are unchanged. Hold `checkpoint_lock`."""
@@ -1195,6 +1205,12 @@ class LogManager:
             clean = False
         self.logs.clear()
         return clean
+
+
+def _select(
+    offsets: Mapping[TopicPartition, int], keys: Collection[TopicPartition]
+) -> dict[TopicPartition, int]:
+    return {key: offset for key, offset in offsets.items() if key in keys}
 
 
 def _close(log: Log) -> bool:

@@ -94,6 +94,12 @@ def hidden_log_key(topic: str, partition: int, topic_id: UUID) -> tuple[str, int
     return _HIDDEN_PREFIX + renamed_directory(topic, partition, topic_id.hex, STRAY_DIR_SUFFIX), partition
 
 
+def is_hidden_key(key: tuple[str, int]) -> bool:
+    """Return whether a key is a `hidden_log_key`."""
+    topic, _ = key
+    return topic.startswith(_HIDDEN_PREFIX)
+
+
 def parse_hidden_directory(name: str) -> tuple[str, int] | None:
     """Return the `hidden_log_key` of a directory, or None if the directory does not hold a hidden log."""
     if not name.endswith(STRAY_DIR_SUFFIX):

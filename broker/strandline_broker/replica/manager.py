@@ -452,10 +452,10 @@ class ReplicaManager:
     async def recreate_missing_logs(self) -> None:
         """Recreate the assigned logs whose directories have disappeared, so that they count as lost. Raises OSError.
 
-        At startup, call this while the view still has the state that was saved on disk. A missing log is known only by its
-        topic's name, and in a newer state that name may belong to another topic.
+        At startup, call this while the view still has the state that was saved on disk. Checkpoints from before format
+        version 9 have only a topic's name, and in a newer state that name may belong to another topic.
         """
-        if not self._logs.missing and not self._logs.emptied:
+        if not self._logs.missing:
             return
         visible = dict(self._assigned_logs(self._view.topics.values()))
         hidden = self._assigned_logs(self._view.hidden_topics.values())

@@ -14,6 +14,13 @@ from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.manual_clock import ManualClock
 
+from strandline_broker.log.checkpoints import (
+    HIGH_WATERMARKS,
+    RECOVERY_POINTS,
+    encode_offsets,
+    read_offset_entries,
+    read_offsets,
+)
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager, NewLog
 from strandline_broker.log.names import hidden_log_key, log_directory
@@ -203,3 +210,68 @@ def test_a_lost_log_stays_lost_if_it_is_renamed_while_offline():
     assert KEY in logs.offline
     logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
     assert start(disk.kill(), **VIEWS["deleted"]).lost == {HIDDEN_KEY: 3}
+
+
+def test_a_directory_that_is_replaced_by_an_earlier_topics_is_lost():
+    disk = disk_with_records()
+    backup = disk.backup("t-0")
+    logs = start(disk)
+    assert logs.purge(TOPIC_ID)
+    append(logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig()), make_batch(2))
+    assert logs.close()
+    disk.restore(backup, "t-0")
+    logs = start(disk, NEXT_TOPIC_ID)
+    assert logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig()).end_offset == 0
+    assert logs.lost == {KEY: 2}
+
+
+def test_a_renamed_log_keeps_its_high_watermark_without_another_checkpoint():
+    disk = disk_with_records()
+    start(disk).open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+    assert start(disk.kill(), **VIEWS["deleted"]).high_watermark(*HIDDEN_KEY) == 3
+
+
+def test_a_renamed_log_with_a_corrupt_topic_id_is_not_replaced_by_an_empty_one():
+    disk = disk_with_records()
+    start(disk).open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+    disk.write_atomic(f"{log_directory(*HIDDEN_KEY)}/partition.metadata", b"corrupt")
+    logs = start(disk.kill(), **VIEWS["deleted"])
+    assert (set(logs.offline), logs.lost) == ({HIDDEN_KEY}, {})
+
+
+class TestCheckpointsWithoutTopicIds:
+    @staticmethod
+    def older_disk(*, is_hidden: bool = False) -> SimDisk:
+        disk = disk_with_records(is_hidden=is_hidden)
+        for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
+            disk.write_atomic(name, encode_offsets(read_offsets(disk, name)))
+        return disk
+
+    def test_the_first_start_adds_the_ids(self):
+        start(disk := self.older_disk())
+        for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
+            assert read_offset_entries(disk, name).topic_ids == {KEY: TOPIC_ID}
+
+    def test_the_next_checkpoint_adds_them_if_the_disk_was_full(self):
+        disk = self.older_disk()
+        disk.fail_next("create", errno.ENOSPC, path_part=RECOVERY_POINTS)
+        logs = LogManager(disk, ManualClock(wall_ms=NOW_MS))
+        logs.open()
+        assert read_offset_entries(disk, RECOVERY_POINTS).topic_ids == {}
+        logs.checkpoint().write()
+        assert read_offset_entries(disk, RECOVERY_POINTS).topic_ids == {KEY: TOPIC_ID}
+
+    @pytest.mark.parametrize("is_removed", [True, False])
+    @pytest.mark.parametrize("was_hidden", [True, False])
+    @pytest.mark.parametrize("view", VIEWS)
+    def test_the_saved_view_tells_a_removal_from_a_rename(self, is_removed, was_hidden, view):
+        disk = self.older_disk(is_hidden=was_hidden)
+        old_key, new_key = (HIDDEN_KEY, KEY) if was_hidden else (KEY, HIDDEN_KEY)
+        if is_removed:
+            disk.restore({}, log_directory(*old_key))
+        else:
+            disk.rename(log_directory(*old_key), log_directory(*new_key))
+        logs = start(disk, **VIEWS[view])
+        logs.open_or_create(*KEY, TOPIC_ID, LogConfig())
+        assert logs.lost.get(KEY) == (3 if is_removed else None)
+        assert is_removed or not logs.lost

@@ -68,7 +68,7 @@ class Logs:
         return self.log
 
     copy_count = 1
-    lost = missing = emptied = problems = unsynced_deletions = ()
+    lost = missing = problems = unsynced_deletions = ()
 
     def high_watermark(self, topic: str, partition: int) -> int:
         """Return that nothing is committed."""
