@@ -1456,6 +1456,7 @@ class Log:
             self._lower_recovery_point(min(offset, self.start_offset))
             while self.segments:
                 self.segments.pop().remove()
+            self._sealing = []
             self._erase_history()
             segment = self._new_segment(offset)
             segment.create()
@@ -1470,16 +1471,19 @@ class Log:
             self._raise_offline()
 
     def _erase_history(self) -> None:
-        """Durably remove the snapshots and the leader epochs of a log without segments. Raises DiskError.
+        """Durably remove the leader epochs and the snapshots of a log without segments. Raises DiskError.
 
         This precedes the new segment. After a crash, the old epochs would otherwise make that segment look initialized.
+        The epochs go first, because they would also hide the loss of the snapshot at the old start.
         """
-        # A snapshot at the new start would keep transactions open whose markers the leader may have removed.
-        self.snapshots.remove_all()
         self._take_over_epoch_writes()
         if self.epochs or self.epochs.dirty:
             self.changes.add(self._write_empty_epochs)
         self.epochs.clear()
+        if self.snapshots.offsets:
+            # A snapshot at the new start would keep transactions open whose markers the leader may have removed.
+            self.snapshots.remove_all()
+            self.changes.add(partial(self.disk.sync_dir, self.directory))
 
     def _write_empty_epochs(self) -> None:
         self.disk.sync_dir(self.directory)  # The removed segments must not return without their epochs.
@@ -1497,10 +1501,9 @@ class Log:
         if not epochs:
             return
         self.producers.load(producers, offset, self.now_ms)
-        self.take_snapshot()
-        self.sync()
+        self.snapshots.write_required(offset, encode_snapshot(self.producers))
         if self.keeper is not None:
-            # Recovery ignores snapshots above the recorded recovery point.
+            # After a downgrade, recovery would ignore this snapshot above the recorded recovery point.
             self.changes.add(partial(self.keeper.store_recovery_point, self, offset))
         for epoch, start in epochs:
             if start < offset:

@@ -235,7 +235,9 @@ class _Loader:
             epochs.dirty = False
         # A snapshot above the recovery point may describe other batches than the recovered ones.
         known_end = end_offset if self.report.clean else min(end_offset, self.report.recovery_point)
-        self._drop_snapshots_above(known_end)
+        # One at the first segment describes only earlier batches, so no replay could replace it. The recorded recovery
+        # point can lag behind that offset after a reset.
+        self._drop_snapshots_above(max(known_end, self.segments[0].base_offset))
         self.snapshots = load_producers(
             producers,
             self.segments,

@@ -97,6 +97,11 @@ class SnapshotFiles:
         inline_error = self._changes.add(write_snapshot, remove_oldest, discard, background=True)
         return ClosedFile(self._disk, path) if inline_error is None else None
 
+    def write_required(self, offset: int, data: bytes) -> None:
+        """Durably write a snapshot that no replay could replace. A failure takes the log offline. Raises DiskError."""
+        self.offsets.append(offset)
+        self._changes.add(partial(self._disk.write_atomic, snapshot_path(self._directory, offset), data))
+
     def _count_through(self, offset: int) -> int:
         """Return the number of snapshots at or below `offset`."""
         return sum(listed <= offset for listed in self.offsets)

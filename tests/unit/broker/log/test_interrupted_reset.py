@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import random
 from uuid import UUID
@@ -12,9 +13,12 @@ from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.manual_clock import ManualClock
 
+from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
+from strandline_broker.log.names import SNAPSHOT_SUFFIX
 from strandline_broker.log.producers import ProducerEntry
+from strandline_broker.seams.disk import DiskError
 
 PRODUCER = ProducerEntry(7, 3, (), NOW_MS)
 EPOCHS = [(0, 0), (4, 60)]
@@ -28,6 +32,16 @@ def open_log(disk):
     return logs.open_or_create("t", 0, UUID(int=1), LogConfig())
 
 
+def stop_at(disk, step):
+    failing_count = disk.operations + step
+
+    def fail(count, name, path):
+        if count == failing_count:
+            raise PowerLoss(name)
+
+    disk.on_operation = fail
+
+
 def reset_until(step):
     """Return the disk when the reset has reached this operation, and whether the reset was complete by then."""
     log = open_log(disk := SimDisk())
@@ -36,13 +50,7 @@ def reset_until(step):
     log.take_snapshot()
     log.sync()
     log.keeper.checkpoint().write()
-    failing_count = disk.operations + step
-
-    def fail(count, name, path):
-        if count == failing_count:
-            raise PowerLoss(name)
-
-    disk.on_operation = fail
+    stop_at(disk, step)
     with contextlib.suppress(PowerLoss):
         log.reset_to(NEW_START, EPOCHS, [PRODUCER])
         return disk, True
@@ -61,3 +69,61 @@ def test_leader_epochs_at_the_new_start_imply_the_producer_state(power_loss_seed
             assert (log.epochs.entries, log.producers.get(7)) == (EPOCHS, PRODUCER), step
         if is_complete:
             break
+
+
+def test_the_producer_state_survives_the_simultaneous_reset_of_another_log():
+    log = open_log(disk := SimDisk())
+    other_log = log.keeper.open_or_create("t", 1, UUID(int=1), LogConfig())
+    for resetting in (log, other_log):
+        resetting.start_tiering()
+        resetting.changes.schedule = lambda: None
+        resetting.reset_to(NEW_START, EPOCHS, [PRODUCER])
+        # The event loop has not seen the first log's sync when the second log records the recovery points of both.
+        resetting.changes.run_next()
+    assert log.changes.finish()
+    append(log, make_batch(3), epoch=4)
+
+    log = open_log(disk.kill())
+    assert (log.end_offset, log.epochs.entries, log.producers.get(7)) == (NEW_START + 3, EPOCHS, PRODUCER)
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_reset_without_room_for_the_snapshot_installs_no_epochs(is_queued):
+    def reject_snapshots(count, name, path):
+        if SNAPSHOT_SUFFIX in path:
+            disk.on_operation = None
+            raise DiskError(errno.ENOSPC, "no space", path)
+
+    log = open_log(disk := SimDisk())
+    log.start_tiering()
+    disk.on_operation = reject_snapshots
+    if is_queued:
+        log.changes.schedule = lambda: None
+    with contextlib.suppress(KafkaError):
+        log.reset_to(NEW_START, EPOCHS, [PRODUCER])
+    log.changes.run_next()
+    log.changes.finish()
+    assert log.failed
+
+    log.reopen(NOW_MS)
+    assert log.epochs.entries == []
+    with log.changes.inline():
+        log.reset_to(NEW_START, EPOCHS, [PRODUCER])
+    assert open_log(disk.kill()).producers.get(7) == PRODUCER
+
+
+@pytest.mark.parametrize("power_loss_seed", [None, 1, 2, 3])
+def test_leader_epochs_at_the_old_start_imply_the_producer_state(power_loss_seed):
+    for step in itertools.count(1):
+        log = open_log(disk := SimDisk())
+        log.start_tiering()
+        log.reset_to(NEW_START, EPOCHS, [PRODUCER])
+        append(log, make_batch(3), epoch=4)
+        log.sync()
+        stop_at(disk, step)
+        with contextlib.suppress(PowerLoss):
+            log.reset_to(0)
+            break
+        log = open_log(disk.kill() if power_loss_seed is None else disk.crash(random.Random(power_loss_seed)))
+        if log.epochs.entries:
+            assert log.producers.get(7) == PRODUCER, step
