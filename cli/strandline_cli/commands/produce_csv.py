@@ -215,7 +215,10 @@ def _find_header(rows: Sequence[_Row]) -> int:
 
 
 def _records(header: _Row, names: Sequence[str], rows: Iterable[_Row]) -> Iterator[tuple[int, bytes]]:
-    note(f"row {header.number} names the fields: {', '.join(filter(None, names))[:200]}")
+    listed_names = ", ".join(filter(None, names))[:200]
+    note(
+        f"row {header.number} names the fields and is not sent: {listed_names}; if it is data, add a header above it"
+    )
     last_row = None
     for row in rows:
         if last_row is None and all(_UNIT.fullmatch(cell) for cell in row.names if cell):

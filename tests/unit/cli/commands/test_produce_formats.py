@@ -181,6 +181,11 @@ def test_a_name_that_recurs_in_its_column_causes_a_warning(text, is_suspect, cap
     assert ("row 1 may be data" in capsys.readouterr().err) == is_suspect
 
 
+def test_a_row_of_words_that_is_taken_for_the_header_is_shown_with_advice(capsys):
+    assert records("Ada,Oslo\nBo,Cork\n", "csv") == ['{"Ada":"Bo","Oslo":"Cork"}']
+    assert "is not sent: Ada, Oslo; if it is data, add a header" in capsys.readouterr().err
+
+
 def test_an_object_that_wraps_the_rows_causes_a_warning(capsys):
     assert records('{"orders": [{}]}', "json") == ['{"orders":[{}]}']
     assert "jq -c '.orders[]'" in capsys.readouterr().err
