@@ -1,6 +1,6 @@
 """Real consumers with each cause of lag get the same diagnosis from `groups describe` and from the console.
 
-A diagnosis needs half a minute of observation, so all consumers run at the same time.
+A diagnosis needs up to 70 seconds of observation, so all consumers run at the same time.
 """
 
 from __future__ import annotations
@@ -119,14 +119,14 @@ def open_group(page, cluster, group):
 )
 def test_the_cause_is_named(troubled, page, tmp_path, group, text):
     open_group(page, troubled, group)
-    expect(page.locator(".notice.warn")).to_contain_text(text, timeout=90_000)
+    expect(page.locator(".notice.warn")).to_contain_text(text, timeout=130_000)
     page.screenshot(path=tmp_path / f"{group}.png")
     assert text.lower() in run(troubled, f"groups describe {group}").lower()
 
 
 def test_the_record_of_a_stuck_member_is_one_click_away(troubled, page):
     open_group(page, troubled, "billing")
-    expect(rows(page, "Members")).to_contain_text("stuck", timeout=90_000)
+    expect(rows(page, "Members")).to_contain_text("stuck", timeout=130_000)
     page.get_by_role("link", name="See the next record").click()
     expect(keys(page).first).to_have_text(f"order-{POISON_OFFSET}")
 

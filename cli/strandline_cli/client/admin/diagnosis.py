@@ -31,7 +31,9 @@ from strandline_cli.client.positions import Partition
 from strandline_cluster.wording import first_names, plural
 
 OBSERVATION_MS: Final = 30_000
-"""How long a member is observed before it is called stuck or slow. Clients commit every five seconds by default."""
+"""How long a member is observed before its progress is judged. Clients commit every five seconds by default."""
+_MIN_STUCK_MS: Final = 70_000
+"""A shorter pause may be normal, because Kafka Streams commits every 30 seconds, and a Kafka Connect sink every 60."""
 _MAX_POLL_INTERVAL_MS: Final = 300_000
 """With default settings, a working consumer may take this long for the records of one poll, and commits only afterwards."""
 _SLOWER_FACTOR: Final = 3
@@ -246,7 +248,11 @@ def _add_member_findings(
     lagging = sorted((workload for workload in workloads if workload.lag), key=lambda workload: -workload.lag)
     for workload in lagging:
         if stuck := _stuck_partitions(workload, activity.stable_offsets):
-            diagnosis.findings += stuck
+            for finding in stuck:
+                if _may_be_between_commits(workload, finding):
+                    diagnosis.unknown.append(_doubt_about_pause(workload.member, finding.partitions))
+                else:
+                    diagnosis.findings.append(finding)
         elif slow := _slow_member(workload, rates_by_topics[_topics_of(workload)]):
             diagnosis.findings.append(slow)
         elif doubt := _doubt_about(workload):
@@ -327,6 +333,17 @@ def _stuck_finding(kind: Kind, workload: _Workload, rows: Sequence[PartitionLag]
         if waited_ms < _MAX_POLL_INTERVAL_MS:
             advice += " The member may only commit rarely, so check again in a few minutes."
     return Finding(kind, message, advice, member.member_id, partitions)
+
+
+def _may_be_between_commits(workload: _Workload, finding: Finding) -> bool:
+    """Return whether a common commit interval would also explain the partitions that look stuck."""
+    longest_wait_ms = max(workload.activities[partition].waiting_ms for partition in finding.partitions)
+    return finding.kind is Kind.STUCK_PARTITION and longest_wait_ms < _MIN_STUCK_MS
+
+
+def _doubt_about_pause(member: Member, partitions: Sequence[Partition]) -> str:
+    client = _name_client(member.client_id, member.host)
+    return f"{client} is stuck in {name_partitions(partitions)} or only commits rarely, so check again in a minute"
 
 
 def _slow_member(workload: _Workload, rates: Mapping[str, float]) -> Finding | None:

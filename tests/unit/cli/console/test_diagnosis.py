@@ -48,6 +48,11 @@ HEALTHY = {
     "a quiet member beside a busy one": [("a", keeping_up(1)), ("b", keeping_up(1000))],
     "a burst after a long idle time": [("a", lambda now: (20 * max(now - 100, 0), 50_000 * (now >= 100)))],
     "a commit every 30 seconds": [("a", lambda now: (now - now % 30, now + 1))],
+    "a late commit of Kafka Streams": [("a", lambda now: (now - now % 35, now + 1))],
+    "a Kafka Connect sink": [("a", lambda now: (now - now % 60, now + 1))],
+    "a sink that is first observed just before a commit": [
+        ("a", lambda now: (60 * ((now + 55) // 60), now + 56))
+    ],
 }
 
 
@@ -60,8 +65,11 @@ def test_a_healthy_consumer_never_has_a_finding(name):
 
 @pytest.mark.parametrize("offsets", [backlog(0), lambda now: (None, now)])
 def test_a_partition_is_stuck_although_its_member_keeps_up_elsewhere(offsets):
-    diagnoses = history(("a", keeping_up(10)), ("a", offsets), seconds=50)
+    diagnoses = history(("a", keeping_up(10)), ("a", offsets), seconds=75)
     assert diagnoses[2].unknown == ["the progress of 1 member has not been measured for 30 seconds yet"]
+    assert diagnoses[10].unknown == [
+        "a on host is stuck in t-1 or only commits rarely, so check again in a minute"
+    ]
     (finding,) = diagnoses[-1].findings
     assert (finding.kind, finding.partitions) == (Kind.STUCK_PARTITION, [("t", 1)])
 
@@ -84,7 +92,7 @@ def test_a_member_that_is_known_to_commit_rarely_has_no_finding(name):
 
 def test_a_long_pause_in_the_past_delays_a_finding_by_at_most_five_minutes():
     diagnoses = history(("a", lambda now: (min(max(now, 1000), 1100), 9000)), seconds=1400)
-    assert "may only commit rarely" in diagnoses[7].findings[0].advice
+    assert "may only commit rarely" in diagnoses[14].findings[0].advice
     assert causes(diagnoses[-1]) == [(Kind.STUCK_PARTITION, "a")]
     assert "may only commit rarely" not in diagnoses[-1].findings[0].advice
 
