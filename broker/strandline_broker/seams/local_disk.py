@@ -9,6 +9,7 @@ background thread closes such files.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import queue
@@ -399,6 +400,10 @@ class LocalDisk:
             file.truncate(0)
             file.append([data])
             file.datasync()
+        except OSError:
+            with contextlib.suppress(OSError):  # a partial file would keep the last free space
+                self.remove(temporary)
+            raise
         finally:
             file.close()
         self.rename(temporary, path)

@@ -39,7 +39,7 @@ import orjson
 from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import verified, with_checksum
-from strandline_broker.log.names import TEMPORARY_SUFFIX, parse_log_directory
+from strandline_broker.log.names import parse_log_directory
 from strandline_broker.rollback.empty_volume import wait_for_cluster_id
 from strandline_broker.rollback.reads import read_lease
 from strandline_broker.rollback.stamp import is_volume_older
@@ -216,7 +216,7 @@ class Volume:
             if appended_bytes:
                 self._append(image)
             else:
-                self._rewrite(image)
+                self._disk.write_atomic(STATE_FILE, image)
                 self._snapshot_bytes = len(image)
             self._saved_version = version
             self._appended_bytes = appended_bytes
@@ -229,15 +229,6 @@ class Volume:
         wanted_bytes = RETENTION_RESERVE_BYTES + self._snapshot_bytes + self._appended_bytes
         if wanted_bytes > RESERVE_BYTES and self._disk.free_bytes() >= 4 * wanted_bytes:
             resize_reserve(self._disk, wanted_bytes)
-
-    def _rewrite(self, snapshot: bytes) -> None:
-        try:
-            self._disk.write_atomic(STATE_FILE, snapshot)
-        except OSError:
-            # The partial copy would keep the last free space from deletions.
-            with contextlib.suppress(OSError):
-                self._disk.remove(STATE_FILE + TEMPORARY_SUFFIX)
-            raise
 
     def _append(self, line: bytes) -> None:
         file = self._disk.open(STATE_FILE)
@@ -303,7 +294,7 @@ class Volume:
             # Older versions cannot read appended changes, so rewrite the file as one snapshot in case of a downgrade.
             snapshot = ClusterCache(self._cluster_name)
             snapshot.from_bytes(self._disk.read_bytes(STATE_FILE))
-            self._rewrite(snapshot.to_bytes())
+            self._disk.write_atomic(STATE_FILE, snapshot.to_bytes())
             self._appended_bytes = 0
         mark = {"incarnation": self.incarnation, "generation": self.identity.generation}
         self._disk.write_atomic(CLEAN_STOP_FILE, with_checksum(orjson.dumps(mark)))

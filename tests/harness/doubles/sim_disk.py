@@ -22,6 +22,7 @@ applies its part of that list to the durable version, and a crash applies a rand
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import functools
 import os
@@ -695,9 +696,14 @@ class SimDisk:
         """Replace a file durably, in the steps that the contract specifies. Each step may crash or fail."""
         temporary = path + ".tmp"
         file = self.open(temporary, create=True)
-        file.truncate(0)
-        file.append([data])
-        file.datasync()
+        try:
+            file.truncate(0)
+            file.append([data])
+            file.datasync()
+        except OSError:
+            with contextlib.suppress(OSError):
+                self.remove(temporary)
+            raise
         self.rename(temporary, path)
         self.sync_dir("/".join(_parts(path)[:-1]))
 

@@ -177,7 +177,7 @@ class TestManager:
         assert again.topic_id("a-b.c", 0) == T1
         assert (
             verified(disk.read_bytes("recovery-point-offset-checkpoint"))
-            == b"0\n4\n@AAAAAAAAAAAAAAAAAAAAAQ 0 0\na-b.c 0 1\na-b.c 1 2\na-b.c 2 3\n"
+            == b"0\n3\na-b.c 0 1\na-b.c 1 2\na-b.c 2 3\n"
         )
 
     def test_logs_may_be_closed_in_shares(self, disk: FailingDisk) -> None:

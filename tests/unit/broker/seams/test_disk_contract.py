@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
@@ -264,6 +265,23 @@ def test_write_atomic_replaces_and_leaves_nothing_else(disk: Disk) -> None:
     disk.write_atomic("d/checkpoint", b"two")
     assert disk.read_bytes("d/checkpoint") == b"two"
     assert disk.listdir("d") == ["checkpoint"]
+
+
+def test_a_failed_write_atomic_leaves_no_partial_file(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    disk.write_atomic("checkpoint", b"one")
+    open_file = disk.open
+
+    def open_on_full_disk(_disk, path, *, create=False):
+        file = mock.Mock(wraps=open_file(path, create=create))
+        file.datasync.side_effect = DiskError(errno.ENOSPC, "the disk is full")
+        return file
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(disk), "open", open_on_full_disk)
+        with pytest.raises(DiskError):
+            disk.write_atomic("checkpoint", b"two")
+    assert disk.listdir("") == ["checkpoint"]
+    assert disk.read_bytes("checkpoint") == b"one"
 
 
 def test_write_atomic_survives_a_left_over_temporary_file(disk: Disk) -> None:
