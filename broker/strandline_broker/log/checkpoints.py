@@ -18,7 +18,7 @@ version, which is 0, a line with the number of entries, and then one line for ea
 | `log-start-offset`, `tier-log-start`, `compaction-history` | one or more numbers, on a single line |
 
 In a checkpoint of the whole volume, the entry `@<topic id> 0 0` gives the topic id of the entries after it. Kafka and
-earlier versions read it as offset 0 of a partition that does not exist, which has no effect.
+earlier versions read it as offset 0 of a partition that does not exist.
 
 `partition.metadata` has a format of its own: the lines `version: 0` and `topic_id: <22 characters of URL-safe base64>`.
 

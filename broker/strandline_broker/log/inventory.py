@@ -10,7 +10,7 @@ For example, an entry says that `orders-0` with topic id A has reached offset 50
 |---|---|
 | `orders-0` has id A | that directory |
 | `orders-0.<A>-stray` has id A | that directory |
-| no directory has id A | a *missing* log with the key of `orders-0` |
+| neither has id A | a *missing* log with the key of `orders-0` |
 | the same, but `orders-0` has id B | a missing log with the hidden key |
 
 Checkpoints from before format version 9 have no topic ids, so their entries keep their keys.
@@ -31,14 +31,16 @@ class Inventory:
     def __init__(self, directories: Mapping[TopicPartition, UUID | None]) -> None:
         """`directories` has the topic id in each log's directory, or None if the id cannot be read."""
         self._directories = directories
-        # The key of each log, by its topic id and partition.
+        # The key of each log, by its hidden key, which a deletion or an undelete does not change.
         self._keys = {
-            (topic_id, partition): (topic, partition)
-            for (topic, partition), topic_id in directories.items()
-            if topic_id is not None
+            _hidden_key(key, topic_id): key for key, topic_id in directories.items() if topic_id is not None
         }
         self.missing: dict[TopicPartition, UUID | None] = {}
         """The topic id of each log that has an entry but no directory, or None if the entry has no id."""
+        self.unidentified: dict[TopicPartition, UUID | None] = {
+            key: None for key, topic_id in directories.items() if topic_id is None
+        }
+        """The directories whose topic id cannot be read, each with the id of its entry, if there is one."""
         self.outdated_keys: set[TopicPartition] = set()
         """The keys under which the checkpoints list a log that now has another key."""
 
@@ -50,22 +52,25 @@ class Inventory:
             key = listed_key if topic_id is None else self._current_key(listed_key, topic_id)
             if key != listed_key:
                 self.outdated_keys.add(listed_key)
-            if offset and key not in self._directories:
+                if entries.topic_ids.get(key) == topic_id:
+                    continue  # that directory has its own entry, so it is a second copy
+            if topic_id is not None and key in self.unidentified:
+                self.unidentified[key] = topic_id
+            if offset > 0 and key not in self._directories:
                 self._add_missing(key, topic_id)
             offsets[key] = max(offset, offsets.get(key, 0))
         return offsets
 
     def _current_key(self, listed_key: TopicPartition, topic_id: UUID) -> TopicPartition:
-        topic, partition = listed_key
+        hidden_key = _hidden_key(listed_key, topic_id)
         owner_id = self._directories.get(listed_key) or self.missing.get(listed_key)
         if owner_id == topic_id:
             return listed_key
-        if (topic_id, partition) in self._keys:
-            return self._keys[topic_id, partition]
+        if hidden_key in self._keys:
+            return self._keys[hidden_key]
         if is_hidden_key(listed_key):
             return listed_key
         # The name of a hidden directory identifies its topic, even if the id inside cannot be read.
-        hidden_key = hidden_log_key(topic, partition, topic_id)
         if owner_id is not None or hidden_key in self._directories:
             return hidden_key
         return listed_key
@@ -74,6 +79,9 @@ class Inventory:
         if topic_id is None:
             self.missing.setdefault(key, None)
             return
-        _, partition = key
         self.missing[key] = topic_id
-        self._keys[topic_id, partition] = key
+        self._keys[_hidden_key(key, topic_id)] = key
+
+
+def _hidden_key(key: TopicPartition, topic_id: UUID) -> TopicPartition:
+    return key if is_hidden_key(key) else hidden_log_key(*key, topic_id)

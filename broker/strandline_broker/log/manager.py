@@ -12,9 +12,9 @@ or if its directory is missing, for example because the volume was replaced. The
 replica no longer has records that it acknowledged. The checkpoint therefore keeps the old recovery point, and every start
 finds the loss again, until the caller has recorded the loss in the cluster store and calls `forget_losses`.
 
-Recovery points and high watermarks are checkpointed with topic ids, so a start finds their logs under any name
-(`inventory.py`). The other checkpoints, and earlier versions, identify a log only by its name. A new log that inherited the
-entries of a deleted one would start at a wrong offset, so old entries are durably removed before a name is used again.
+From format version 9, recovery points and high watermarks are checkpointed with topic ids, so a start finds their logs
+after a rename (`inventory.py`). All other entries identify a log only by its name. A new log that inherited the entries
+of a deleted one would start at a wrong offset, so old entries are durably removed before a name is used again.
 `names.py` describes the directory names, and design section 11.2 describes lost logs.
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
@@ -143,6 +143,10 @@ class LogManager:
         self._written: dict[str, OffsetEntries] = {}
         # The topic id in each log's directory, whether or not the log is open.
         self._topic_ids: dict[TopicPartition, UUID] = {}
+        # See `Inventory.unidentified`. A directory leaves this dict when its id is known.
+        self._unidentified: dict[TopicPartition, UUID | None] = {}
+        # Whether the checkpoints get topic ids. A start continues as the files were written.
+        self._stores_topic_ids = False
         # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
         self._unique_id_count = 0
@@ -306,6 +310,8 @@ class LogManager:
         high_watermarks = inventory.match(stored[HIGH_WATERMARKS])
         self._topic_ids = {key: topic_id for key, topic_id in directories.items() if topic_id is not None}
         self.missing = inventory.missing
+        self._unidentified = inventory.unidentified
+        self._stores_topic_ids = any(entries.topic_ids for entries in stored.values())
         # With `flush: Replicated`, a log may have a high watermark long before its first sync.
         self.lost = {key: points.get(key) or high_watermarks[key] for key in self.missing}
         self._recovery_points = _select(points, directories)
@@ -316,7 +322,7 @@ class LogManager:
         self._update_checkpoints(stored)
 
     def _update_checkpoints(self, stored: Mapping[str, OffsetEntries]) -> None:
-        """Rewrite the checkpoint files that have outdated entries or lack topic ids. Raises DiskError."""
+        """Rewrite the checkpoint files that have outdated entries. Raises DiskError."""
         # The order matters after a crash. Only the last two files show which keys of the first two are outdated, and a
         # loss must be in the recovery points before it leaves the high watermarks.
         for name, offsets in (
@@ -327,9 +333,6 @@ class LogManager:
         ):
             if offsets != stored[name].offsets:
                 self.write_offsets(name, offsets)
-            elif stored[name].topic_ids != self._topic_ids_to_store(name, offsets):
-                with suppress(OSError):  # a start must work on a full disk, and the next checkpoint retries
-                    self.write_offsets(name, offsets)
 
     def _note_diverged(self, name: str) -> None:
         """Remember the topic id of a `-diverged` directory, so that `purge` deletes the directory with its topic."""
@@ -395,7 +398,7 @@ class LogManager:
         try:
             topic_id = self._read_topic_id(directory)
             if topic_id is not None:
-                self._topic_ids[key] = topic_id  # first, so that a log that fails to open can be purged
+                self._note_topic_id(key, topic_id)  # first, so that a log that fails to open can be purged
         finally:
             # A log with a corrupt topic id is replayed too, or it would keep every old ring from being deleted.
             replay = self.rings.replay(directory, names_synced=names_synced)
@@ -474,6 +477,10 @@ class LogManager:
             with self.checkpoint_lock:
                 self._set_cleaned(key, log.start_offset)
 
+    def _note_topic_id(self, key: TopicPartition, topic_id: UUID) -> None:
+        self._topic_ids[key] = topic_id
+        self._unidentified.pop(key, None)
+
     def _read_topic_id(self, directory: str) -> UUID | None:
         try:
             return decode_partition_metadata(self._disk.read_bytes(f"{directory}/{PARTITION_METADATA}"))
@@ -490,8 +497,12 @@ class LogManager:
         The arguments have the partitions that this broker should have, by topic name and with their topic ids. Each missing
         log among them gets an empty directory and stays in `lost`. The other missing logs are no longer treated as lost.
         """
-        partitions = [*visible.items(), *hidden]
-        self._attribute_unidentified_losses(partitions)
+        partitions = [
+            (key, topic_id)
+            for key, topic_id in (*visible.items(), *hidden)
+            if not self._has_directory(key, topic_id)
+        ]
+        self._attribute_losses_without_ids(partitions)
         assigned = {(topic_id, partition) for (_, partition), topic_id in partitions}
         for key, topic_id in sorted(self.missing.items()):
             _, partition = key
@@ -500,13 +511,17 @@ class LogManager:
                 self._recreate(key, topic_id)
         self.forget_losses(tuple(self.missing))  # `_recreate` has removed its logs from `missing`
 
-    def _attribute_unidentified_losses(self, partitions: Iterable[tuple[TopicPartition, UUID]]) -> None:
+    def _has_directory(self, visible_key: TopicPartition, topic_id: UUID) -> bool:
+        keys = (visible_key, hidden_log_key(*visible_key, topic_id))
+        return any(self._topic_ids.get(key) == topic_id for key in keys)
+
+    def _attribute_losses_without_ids(self, partitions: Iterable[tuple[TopicPartition, UUID]]) -> None:
         """Count a missing log that has no topic id against each of these partitions to which it may have belonged."""
-        unidentified = {key for key, topic_id in self.missing.items() if topic_id is None}
+        keys_without_ids = {key for key, topic_id in self.missing.items() if topic_id is None}
         for visible_key, topic_id in partitions:
             hidden_key = hidden_log_key(*visible_key, topic_id)
             listed_key = hidden_key if hidden_key in self.missing else visible_key
-            if listed_key not in unidentified or self._was_renamed(listed_key, topic_id):
+            if listed_key not in keys_without_ids or self._appears_hidden(listed_key):
                 continue
             is_taken = self.missing[listed_key] is not None
             key = hidden_key if is_taken else listed_key
@@ -514,21 +529,17 @@ class LogManager:
             self.lost[key] = self.lost[listed_key]
             self._checkpoints_stale = True
 
-    def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
-        """Return whether a missing log whose checkpoint entries have no topic id appears to be in another directory."""
+    def _appears_hidden(self, key: TopicPartition) -> bool:
+        """Return whether a log with records that had this key seems to have been hidden since the last checkpoint."""
         _, partition = key
         for other_key, other_id in self._topic_ids.items():
             _, other_partition = other_key
-            if other_partition != partition:
+            if other_partition != partition or other_key != hidden_log_key(*key, other_id):
                 continue
-            if other_id == topic_id:
-                return True
-            # The log of an earlier topic with this name is hidden, but a checkpoint has no entry for that directory.
             is_listed = other_key in self._recovery_points and other_key in self._high_watermarks
-            if other_key == hidden_log_key(*key, other_id) and not is_listed:
-                log = self.logs.get(other_key)
-                if log is None or log.end_offset > 0:
-                    return True
+            log = self.logs.get(other_key)
+            if not is_listed and (log is None or log.end_offset > 0):
+                return True
         return False
 
     def _recreate(self, key: TopicPartition, topic_id: UUID) -> None:
@@ -636,14 +647,11 @@ class LogManager:
             self.offline.pop(key, None)
         if not has_topic_id:
             if log.end_offset > log.start_offset:
-                raise KafkaError(
-                    ErrorCode.INCONSISTENT_TOPIC_ID,
-                    f"{log.directory} has records but no topic id in partition.metadata",
-                )
+                raise _no_topic_id_error(log.directory)
             self._disk.write_atomic(
                 f"{log.directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id)
             )
-            self._topic_ids[key] = topic_id
+            self._note_topic_id(key, topic_id)
         if log.config != config:
             log.config = config
         return log
@@ -669,13 +677,26 @@ class LogManager:
         if not hidden:
             self._rewrite_stale_checkpoints()
         is_free = not self._disk.exists(directory) or self._is_blank(key)
-        if is_free and self._topic_ids.get(other_key) == topic_id:
+        if is_free and self._belongs_to(other_key, topic_id):
             self._rename(other_key, key, topic_id)
             return True
         self._check_may_create()
         # The caller will create a new log, which must not inherit the checkpoint entries of an earlier one.
         self._rewrite_stale_checkpoints()
         return False
+
+    def _belongs_to(self, key: TopicPartition, topic_id: UUID) -> bool:
+        """Return whether a directory has a topic's log. Raises DiskError, CorruptCheckpoint and KafkaError.
+
+        It raises if the directory may have that log but its id is unreadable, because the caller would create an empty log.
+        """
+        if key in self._unidentified and self._unidentified[key] in (None, topic_id):
+            directory = self._path(log_directory(*key))
+            owner_id = self._read_topic_id(directory)
+            if owner_id is None:
+                raise _no_topic_id_error(directory)
+            self._note_topic_id(key, owner_id)
+        return self._topic_ids.get(key) == topic_id
 
     def create(self, new: Iterable[NewLog]) -> list[NewLog]:
         """Create those logs in `new` that do not exist yet, and return them. `open_or_create` opens them later.
@@ -755,6 +776,7 @@ class LogManager:
         return (
             key not in self.logs
             and hidden_key not in self._topic_ids
+            and hidden_key not in self._unidentified
             and not self._disk.exists(self._path(log_directory(*key)))
         )
 
@@ -778,6 +800,8 @@ class LogManager:
         if self._is_blank(new):
             self.delete([new])
         self._set_aside_inline(old)
+        if old in self.lost or old in self.offline:
+            self._checkpoint_before_rename(old, new)
         old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
         self._disk.rename(old_path, new_path)
         self.rings.note_renamed(old_path, new_path)
@@ -789,7 +813,8 @@ class LogManager:
         self.offline.pop(old, None)
         with self.checkpoint_lock:
             self._topic_ids.pop(old, None)
-            self._topic_ids[new] = topic_id
+            self._unidentified.pop(old, None)
+            self._note_topic_id(new, topic_id)
             for offsets in (
                 self._recovery_points,
                 self._starts,
@@ -803,6 +828,15 @@ class LogManager:
             self.names_round += 1  # last, so that it also invalidates a snapshot from during these changes
         self._sync_names()
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
+
+    def _checkpoint_before_rename(self, old: TopicPartition, new: TopicPartition) -> None:
+        """Ensure that a start finds the recovery point of a log that may be lost under either key. Raises DiskError."""
+        self._checkpoints_stale = True
+        with self.checkpoint_lock:
+            points = self._current_recovery_points() | self.lost
+            if not self._stores_topic_ids:
+                points[new] = points.get(old, 0)
+            self.write_offsets(RECOVERY_POINTS, points)
 
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
         """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).
@@ -933,6 +967,7 @@ class LogManager:
         with self.checkpoint_lock:
             for key in keys:
                 self._topic_ids.pop(key, None)
+                self._unidentified.pop(key, None)
                 self._recovery_points.pop(key, None)
                 self._starts.pop(key, None)
                 self._last_epochs.pop(key, None)
@@ -1074,6 +1109,10 @@ class LogManager:
             self._high_watermarks.update(high_watermarks)
         return Checkpoint(self, self._high_watermarks)
 
+    def set_stores_topic_ids(self, is_enabled: bool) -> None:
+        """Set whether the next checkpoints have topic ids, which the cluster's format version decides."""
+        self._stores_topic_ids = is_enabled
+
     def offsets_of_closed(self) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
         """Return the last known recovery points and log starts, which still apply to the logs that are not open.
 
@@ -1098,9 +1137,9 @@ class LogManager:
 
     def _topic_ids_to_store(self, name: str, keys: Iterable[TopicPartition]) -> dict[TopicPartition, UUID]:
         """Return the topic ids for a checkpoint's entries. Only the files that can show a loss have them."""
-        if name not in (RECOVERY_POINTS, HIGH_WATERMARKS):
+        if not self._stores_topic_ids or name not in (RECOVERY_POINTS, HIGH_WATERMARKS):
             return {}
-        known = self.missing | self._topic_ids
+        known = self._unidentified | self.missing | self._topic_ids
         return {key: topic_id for key in keys if (topic_id := known.get(key)) is not None}
 
     def forget_written(self, name: str) -> None:
@@ -1211,6 +1250,12 @@ def _select(
     offsets: Mapping[TopicPartition, int], keys: Collection[TopicPartition]
 ) -> dict[TopicPartition, int]:
     return {key: offset for key, offset in offsets.items() if key in keys}
+
+
+def _no_topic_id_error(directory: str) -> KafkaError:
+    return KafkaError(
+        ErrorCode.INCONSISTENT_TOPIC_ID, f"{directory} has records but no topic id in partition.metadata"
+    )
 
 
 def _close(log: Log) -> bool:

@@ -50,7 +50,7 @@ from strandline_broker.replica.partition import Alignment, FlushMode, Partition,
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.replica.roles import Role, RoleFacts, choose_role
 from strandline_broker.replica.write_waits import WriteWaits
-from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.formats import FORMAT_5, FORMAT_9
 from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_cluster.model import ReplicaRef, format_partitions
 from strandline_cluster.transitions import effective_min_isr
@@ -705,6 +705,7 @@ class ReplicaManager:
         starts a new replica of a partition that it once gave up, the record of the former copy is dropped first.
         """
         version = self._view.version
+        self._logs.set_stores_topic_ids(self._view.format_version >= FORMAT_9)
         serves_hidden = self._view.format_version >= FORMAT_5
         scope = Scope(self.has_retired, serves_hidden, self.protects_compacted)
         is_incremental = self._persisted_version >= 0 and scope == self._scope

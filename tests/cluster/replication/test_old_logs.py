@@ -13,8 +13,10 @@ import pytest
 from tests.harness.in_process import run, until
 from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
-from strandline_broker.log.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS
+from strandline_broker.log.checkpoints import HIGH_WATERMARKS, RECOVERY_POINTS, read_offset_entries
+from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.formats import FORMAT_8, FORMAT_9
 from strandline_cluster.patches import swap_annotation
 
 DIRECTORY = f"{TOPIC}-0"
@@ -80,6 +82,25 @@ def test_a_lost_log_does_not_lead_even_if_its_broker_starts_first(tmp_path, is_r
             await asyncio.sleep(20)
             assert scene.three.leader() is None
             assert scene.three.brokers[scene.first].own_ref == own_ref, "its other logs stay eligible"
+            await scene.start(*scene.others)
+            await scene.assert_values(VALUES)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("format_version", [FORMAT_8, FORMAT_9])
+def test_a_directory_that_was_moved_aside_does_not_hide_the_loss(tmp_path, monkeypatch, format_version):
+    monkeypatch.setattr(registration, "FORMAT_VERSION", format_version)
+
+    async def scenario():
+        async with scene_of(tmp_path, min_isr=1) as scene:
+            await scene.crash_all()
+            has_topic_ids = bool(read_offset_entries(scene.disk, RECOVERY_POINTS).topic_ids)
+            assert has_topic_ids == (format_version == FORMAT_9)
+            scene.disk.rename(DIRECTORY, f"saved-{DIRECTORY}")
+            await scene.start(scene.first)
+            await asyncio.sleep(20)
+            assert scene.three.leader() is None
             await scene.start(*scene.others)
             await scene.assert_values(VALUES)
 

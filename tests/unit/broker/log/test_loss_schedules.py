@@ -76,6 +76,7 @@ class History:
         hidden = [(KEY, topic_id) for topic_id, is_hidden in self.is_hidden.items() if is_hidden]
         if logs.missing:
             logs.recreate_missing(dict(visible), hidden)
+        logs.set_stores_topic_ids(True)
         self.logs = logs
 
     def stop(self, disk):

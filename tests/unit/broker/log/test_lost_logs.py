@@ -14,12 +14,13 @@ from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.harness.manual_clock import ManualClock
 
+from strandline_broker.errors import KafkaError
 from strandline_broker.log.checkpoints import (
     HIGH_WATERMARKS,
     RECOVERY_POINTS,
+    CorruptCheckpoint,
     encode_offsets,
     read_offset_entries,
-    read_offsets,
 )
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager, NewLog
@@ -30,15 +31,18 @@ TOPIC_ID, NEXT_TOPIC_ID = UUID(int=1), UUID(int=2)
 HIDDEN_KEY = hidden_log_key(*KEY, TOPIC_ID)
 
 
-def start(disk: SimDisk, assigned: UUID | None = TOPIC_ID, *, hidden: UUID | None = None) -> LogManager:
+def start(
+    disk: SimDisk, assigned: UUID | None = TOPIC_ID, *, hidden: UUID | None = None, stores_ids: bool = True
+) -> LogManager:
     logs = LogManager(disk, ManualClock(wall_ms=NOW_MS))
     logs.open()
     logs.recreate_missing({KEY: assigned} if assigned else {}, [(KEY, hidden)] if hidden else [])
+    logs.set_stores_topic_ids(stores_ids)
     return logs
 
 
-def disk_with_records(*, is_hidden: bool = False) -> SimDisk:
-    logs = start(disk := SimDisk())
+def disk_with_records(*, is_hidden: bool = False, stores_ids: bool = True) -> SimDisk:
+    logs = start(disk := SimDisk(), stores_ids=stores_ids)
     append(logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), is_hidden), make_batch(3))
     assert logs.close({HIDDEN_KEY if is_hidden else KEY: 3})
     return disk
@@ -49,11 +53,12 @@ def crashes_during(
     *,
     is_removed: bool = False,
     was_hidden: bool = False,
+    stores_ids: bool = True,
     **view: UUID | None,
 ) -> Iterator[SimDisk]:
     """Yield the disk after a power failure at each step of a start and `work`, and after their end."""
     for step in itertools.count(1):
-        disk, is_finished = disk_with_records(is_hidden=was_hidden).kill(), False
+        disk, is_finished = disk_with_records(is_hidden=was_hidden, stores_ids=stores_ids).kill(), False
         if is_removed:
             disk.restore({}, log_directory(*(HIDDEN_KEY if was_hidden else KEY)))
 
@@ -63,7 +68,7 @@ def crashes_during(
 
         disk.on_operation = fail
         with contextlib.suppress(PowerLoss):
-            work(start(disk, **view))
+            work(start(disk, stores_ids=stores_ids, **view))
             is_finished = True
         yield disk.crash(random.Random(step))
         if is_finished:
@@ -114,7 +119,10 @@ VIEWS = {
 @pytest.mark.parametrize("is_removed", [True, False])
 @pytest.mark.parametrize("was_hidden", [True, False])
 @pytest.mark.parametrize(("at_start", "later"), list(itertools.product(VIEWS, ("visible", "deleted"))))
-def test_a_loss_follows_its_topic_through_a_deletion_and_an_undelete(is_removed, was_hidden, at_start, later):
+@pytest.mark.parametrize("stores_ids", [True, False])
+def test_a_loss_follows_its_topic_through_a_deletion_and_an_undelete(
+    stores_ids, is_removed, was_hidden, at_start, later
+):
     is_hidden = later != "visible"
 
     def use(logs: LogManager) -> None:
@@ -122,7 +130,9 @@ def test_a_loss_follows_its_topic_through_a_deletion_and_an_undelete(is_removed,
             logs.create([NewLog(*KEY, TOPIC_ID, tiered=False)])
         logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), is_hidden)
 
-    for disk in crashes_during(use, is_removed=is_removed, was_hidden=was_hidden, **VIEWS[at_start]):
+    for disk in crashes_during(
+        use, is_removed=is_removed, was_hidden=was_hidden, stores_ids=stores_ids, **VIEWS[at_start]
+    ):
         logs = start(disk, **VIEWS[later])
         use(logs)
         if is_removed:
@@ -239,39 +249,54 @@ def test_a_renamed_log_with_a_corrupt_topic_id_is_not_replaced_by_an_empty_one()
     assert (set(logs.offline), logs.lost) == ({HIDDEN_KEY}, {})
 
 
-class TestCheckpointsWithoutTopicIds:
-    @staticmethod
-    def older_disk(*, is_hidden: bool = False) -> SimDisk:
-        disk = disk_with_records(is_hidden=is_hidden)
-        for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
-            disk.write_atomic(name, encode_offsets(read_offsets(disk, name)))
-        return disk
+@pytest.mark.parametrize("stores_ids", [True, False])
+@pytest.mark.parametrize("leaves_directory", [True, False])
+def test_a_directory_that_an_administrator_has_moved_aside_is_lost(stores_ids, leaves_directory):
+    disk = disk_with_records(stores_ids=stores_ids)
+    disk.rename("t-0", "saved-t-0")
+    if leaves_directory:
+        disk.makedirs("t-0")
+    assert start(disk).lost == {KEY: 3}
 
-    def test_the_first_start_adds_the_ids(self):
-        start(disk := self.older_disk())
-        for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
-            assert read_offset_entries(disk, name).topic_ids == {KEY: TOPIC_ID}
 
-    def test_the_next_checkpoint_adds_them_if_the_disk_was_full(self):
-        disk = self.older_disk()
-        disk.fail_next("create", errno.ENOSPC, path_part=RECOVERY_POINTS)
-        logs = LogManager(disk, ManualClock(wall_ms=NOW_MS))
-        logs.open()
-        assert read_offset_entries(disk, RECOVERY_POINTS).topic_ids == {}
-        logs.checkpoint().write()
-        assert read_offset_entries(disk, RECOVERY_POINTS).topic_ids == {KEY: TOPIC_ID}
+@pytest.mark.parametrize("stores_ids", [True, False])
+@pytest.mark.parametrize("was_hidden", [True, False])
+@pytest.mark.parametrize("is_corrupt", [True, False])
+def test_a_log_without_a_readable_id_stays_offline_instead_of_being_renamed(
+    stores_ids, was_hidden, is_corrupt
+):
+    disk = disk_with_records(is_hidden=was_hidden, stores_ids=stores_ids)
+    path = f"{log_directory(*(HIDDEN_KEY if was_hidden else KEY))}/partition.metadata"
+    metadata = disk.read_bytes(path)
+    disk.remove(path)
+    if is_corrupt:
+        disk.write_atomic(path, b"corrupt")
+    logs = start(disk)
+    assert logs.create([NewLog(*KEY, TOPIC_ID, tiered=False)]) == []
+    with pytest.raises(CorruptCheckpoint if is_corrupt else KafkaError):
+        logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), not was_hidden)
+    disk.write_atomic(path, metadata)
+    assert logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), not was_hidden).end_offset == 3
 
-    @pytest.mark.parametrize("is_removed", [True, False])
-    @pytest.mark.parametrize("was_hidden", [True, False])
-    @pytest.mark.parametrize("view", VIEWS)
-    def test_the_saved_view_tells_a_removal_from_a_rename(self, is_removed, was_hidden, view):
-        disk = self.older_disk(is_hidden=was_hidden)
-        old_key, new_key = (HIDDEN_KEY, KEY) if was_hidden else (KEY, HIDDEN_KEY)
-        if is_removed:
-            disk.restore({}, log_directory(*old_key))
-        else:
-            disk.rename(log_directory(*old_key), log_directory(*new_key))
-        logs = start(disk, **VIEWS[view])
-        logs.open_or_create(*KEY, TOPIC_ID, LogConfig())
-        assert logs.lost.get(KEY) == (3 if is_removed else None)
-        assert is_removed or not logs.lost
+
+def test_a_read_error_after_an_undelete_creates_no_second_log():
+    disk = disk_with_records(is_hidden=True)
+    start(disk).open_or_create(*KEY, TOPIC_ID, LogConfig())
+    disk = disk.kill()
+    disk.fail_next("pread", errno.EIO, path_part="partition.metadata")
+    assert start(disk).open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True).end_offset == 3
+
+
+def test_the_entries_of_a_removed_duplicate_and_negative_offsets_are_no_losses():
+    disk = disk_with_records()
+    offsets = {KEY: 3, HIDDEN_KEY: 6, ("other", 0): -1}
+    disk.write_atomic(RECOVERY_POINTS, encode_offsets(offsets, {KEY: TOPIC_ID, HIDDEN_KEY: TOPIC_ID}))
+    assert start(disk).lost == {}
+
+
+@pytest.mark.parametrize("stores_ids", [True, False])
+def test_the_next_checkpoint_adds_or_removes_the_ids(stores_ids):
+    disk = disk_with_records(stores_ids=not stores_ids)
+    start(disk, stores_ids=stores_ids).checkpoint().write()
+    for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
+        assert read_offset_entries(disk, name).topic_ids == ({KEY: TOPIC_ID} if stores_ids else {})

@@ -70,6 +70,9 @@ class Logs:
     copy_count = 1
     lost = missing = problems = unsynced_deletions = ()
 
+    def set_stores_topic_ids(self, is_enabled: bool) -> None:
+        """Ignore the format version."""
+
     def high_watermark(self, topic: str, partition: int) -> int:
         """Return that nothing is committed."""
         return 0
