@@ -1735,11 +1735,13 @@ class Log:
             self.changes.clear_errors()
             self._in_flight = [work for work in self._in_flight if not work.is_step]
             synced_end = self.synced_end
+            # A failed reset has moved the start in memory, although the old epochs and snapshots may remain.
+            bounds = self.boundaries.current._replace(local_start=min(self.start_offset, synced_end))
             last_run = LastRun(
                 clean=False,
                 recovery_point=self.recovery_point,
                 checkpointed_start=0,
-                in_memory=self.boundaries.current,
+                in_memory=bounds,
             )
             self._forget_files()
             self.sync_round += 1

@@ -236,8 +236,9 @@ class _Loader:
         # A snapshot above the recovery point may describe other batches than the recovered ones.
         known_end = end_offset if self.report.clean else min(end_offset, self.report.recovery_point)
         # One at the first segment describes only earlier batches, so no replay could replace it. The recorded recovery
-        # point can lag behind that offset after a reset.
-        self._drop_snapshots_above(max(known_end, self.segments[0].base_offset))
+        # point can lag behind that offset after a reset. A reset stores its start only after removing the old snapshots.
+        stored_start = self.evidence.local_start.value or 0
+        self._drop_snapshots_above(max(known_end, min(stored_start, self.segments[0].base_offset)))
         self.snapshots = load_producers(
             producers,
             self.segments,

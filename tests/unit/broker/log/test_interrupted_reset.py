@@ -6,6 +6,7 @@ import contextlib
 import errno
 import itertools
 import random
+from functools import partial
 from uuid import UUID
 
 import pytest
@@ -127,3 +128,42 @@ def test_leader_epochs_at_the_old_start_imply_the_producer_state(power_loss_seed
         log = open_log(disk.kill() if power_loss_seed is None else disk.crash(random.Random(power_loss_seed)))
         if log.epochs.entries:
             assert log.producers.get(7) == PRODUCER, step
+
+
+def restarts_after_full_disk(reset, *, is_tiered=True):
+    """Yield a log with an open transaction after the disk became full at each step of `reset`, and the broker restarted."""
+    for step in itertools.count(1):
+        log = open_log(disk := SimDisk())
+        if is_tiered:
+            log.start_tiering()
+        log.append_follower(memoryview(make_batch(6, producer=(9, 0, 0), epoch=0, transactional=True)))
+        log.take_snapshot()
+        log.sync()
+        log.keeper.checkpoint().write()
+        disk.on_operation = partial(reject_writes_from, disk.operations + step)
+        log.changes.schedule = lambda: None
+        reset(log)
+        log.changes.run(log.changes.added)
+        log.changes.finish()
+        if not log.failed:
+            assert step > 1
+            return
+        with contextlib.suppress(KafkaError):
+            log.reopen(NOW_MS)
+        yield open_log(disk.kill())
+
+
+def reject_writes_from(first_count, count, name, path):
+    if count >= first_count and name in ("append", "write"):
+        raise DiskError(errno.ENOSPC, "no space", path)
+
+
+def test_a_failed_reset_leaves_no_transaction_without_its_records():
+    for log in restarts_after_full_disk(lambda log: log.reset_to(6), is_tiered=False):
+        assert log.size_bytes > 0 or log.producers.get(9) is None
+
+
+def test_a_failed_reset_leaves_no_old_epochs_at_the_new_start():
+    for log in restarts_after_full_disk(lambda log: log.reset_to(NEW_START, EPOCHS, [PRODUCER])):
+        if log.end_offset == NEW_START and log.epochs.entries:
+            assert log.producers.get(7) == PRODUCER
