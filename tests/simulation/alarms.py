@@ -138,7 +138,7 @@ class Alarms:
         self._judge("logs set aside", str(partition), is_explained=is_explained)
 
     def _name(self, key: PartitionId) -> TopicPartition:
-        # A removed directory has no topic id, so its loss is attributed to whichever topic has the name.
+        # Before format version 9, the loss of a directory is attributed to whichever topic has its name.
         return self._topic_names.get(key[0], str(key[0])), key[1]
 
     def _judge(self, count: str, place: str, *, is_explained: bool) -> None:

@@ -87,6 +87,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
+_TOPIC_ID_ADVICE = (
+    "copy that file from another replica, "
+    "or stop the broker and move the directory off the volume to replicate it again"
+)
 _CLOCK_STEP_MS = 1000
 """A smaller change between the wall clock and the monotonic clock is drift or scheduling delay."""
 
@@ -486,6 +490,10 @@ class LogManager:
             return decode_partition_metadata(self._disk.read_bytes(f"{directory}/{PARTITION_METADATA}"))
         except FileNotFoundError:
             return None
+        except CorruptCheckpoint as error:
+            raise CorruptCheckpoint(
+                f"{directory}/{PARTITION_METADATA} is corrupt; {_TOPIC_ID_ADVICE}"
+            ) from error
 
     # -- lost and diverged logs ------------------------------------------------------------------------------
 
@@ -646,7 +654,8 @@ class LogManager:
             self._unrecovered.discard(key)
             self.offline.pop(key, None)
         if not has_topic_id:
-            if log.end_offset > log.start_offset:
+            is_of_other_topic = self._unidentified.get(key) not in (None, topic_id)
+            if log.end_offset > log.start_offset or is_of_other_topic:
                 raise _no_topic_id_error(log.directory)
             self._disk.write_atomic(
                 f"{log.directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id)
@@ -669,6 +678,7 @@ class LogManager:
         if owner_id is None:
             owner_id = self._read_topic_id(directory)
         if owner_id == topic_id:
+            self._note_topic_id(key, topic_id)
             return True
         if owner_id is not None:
             self._move_aside(key, owner_id)
@@ -800,18 +810,18 @@ class LogManager:
         if self._is_blank(new):
             self.delete([new])
         self._set_aside_inline(old)
-        if old in self.lost or old in self.offline:
-            self._checkpoint_before_rename(old, new)
         old_path, new_path = self._path(log_directory(*old)), self._path(log_directory(*new))
-        self._disk.rename(old_path, new_path)
-        self.rings.note_renamed(old_path, new_path)
-        self._names_dirty = self._checkpoints_stale = True
-        self._fresh.discard(old)
-        if old in self._unrecovered:
-            self._unrecovered.remove(old)
-            self._unrecovered.add(new)
-        self.offline.pop(old, None)
-        with self.checkpoint_lock:
+        with self.checkpoint_lock:  # another checkpoint would drop the entry under the new key
+            if old in self.lost or old in self.offline:
+                self._checkpoint_before_rename(old, new)
+            self._disk.rename(old_path, new_path)
+            self.rings.note_renamed(old_path, new_path)
+            self._names_dirty = self._checkpoints_stale = True
+            self._fresh.discard(old)
+            if old in self._unrecovered:
+                self._unrecovered.remove(old)
+                self._unrecovered.add(new)
+            self.offline.pop(old, None)
             self._topic_ids.pop(old, None)
             self._unidentified.pop(old, None)
             self._note_topic_id(new, topic_id)
@@ -830,13 +840,12 @@ class LogManager:
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
 
     def _checkpoint_before_rename(self, old: TopicPartition, new: TopicPartition) -> None:
-        """Ensure that a start finds the recovery point of a log that may be lost under either key. Raises DiskError."""
+        """Ensure that a start finds a log's recovery point under either key. Hold `checkpoint_lock`. Raises DiskError."""
         self._checkpoints_stale = True
-        with self.checkpoint_lock:
-            points = self._current_recovery_points() | self.lost
-            if not self._stores_topic_ids:
-                points[new] = points.get(old, 0)
-            self.write_offsets(RECOVERY_POINTS, points)
+        points = self._current_recovery_points() | self.lost
+        if not self._stores_topic_ids:
+            points[new] = points.get(old, 0)
+        self.write_offsets(RECOVERY_POINTS, points)
 
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
         """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).
@@ -881,9 +890,13 @@ class LogManager:
             if epoch is not None:
                 yield key, topic_id, epoch
 
+    def _owner_ids(self) -> dict[TopicPartition, UUID | None]:
+        """Return the topic id of each directory. If the directory's own id cannot be read, the checkpoints supply it."""
+        return self._unidentified | self._topic_ids
+
     def held(self, topic_ids: Iterable[UUID]) -> list[UUID]:
         """Return the ids in `topic_ids` for which this broker has a log."""
-        known = {*self._topic_ids.copy().values(), *self._diverged.copy().values()}
+        known = {*self._owner_ids().values(), *self._diverged.copy().values()}
         return [topic_id for topic_id in topic_ids if topic_id in known]
 
     def purge(self, topic_id: UUID) -> bool:
@@ -898,7 +911,7 @@ class LogManager:
             if new_name is not None:
                 del self._diverged[name]
                 self._remove_in_background(self._path(new_name))
-        keys = [key for key, owner_id in self._topic_ids.copy().items() if owner_id == topic_id]
+        keys = [key for key, owner_id in self._owner_ids().items() if owner_id == topic_id]
         all_deleted = self.delete(keys)
         return all_deleted and topic_id not in self._diverged.values()
 
@@ -1139,7 +1152,7 @@ class LogManager:
         """Return the topic ids for a checkpoint's entries. Only the files that can show a loss have them."""
         if not self._stores_topic_ids or name not in (RECOVERY_POINTS, HIGH_WATERMARKS):
             return {}
-        known = self._unidentified | self.missing | self._topic_ids
+        known = self.missing | self._owner_ids()
         return {key: topic_id for key in keys if (topic_id := known.get(key)) is not None}
 
     def forget_written(self, name: str) -> None:
@@ -1254,7 +1267,8 @@ def _select(
 
 def _no_topic_id_error(directory: str) -> KafkaError:
     return KafkaError(
-        ErrorCode.INCONSISTENT_TOPIC_ID, f"{directory} has records but no topic id in partition.metadata"
+        ErrorCode.INCONSISTENT_TOPIC_ID,
+        f"{directory} has no topic id in partition.metadata; {_TOPIC_ID_ADVICE}",
     )
 
 

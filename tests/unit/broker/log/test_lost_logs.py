@@ -300,3 +300,40 @@ def test_the_next_checkpoint_adds_or_removes_the_ids(stores_ids):
     start(disk, stores_ids=stores_ids).checkpoint().write()
     for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
         assert read_offset_entries(disk, name).topic_ids == ({KEY: TOPIC_ID} if stores_ids else {})
+
+
+def test_no_checkpoint_can_come_between_a_loss_and_its_rename():
+    disk = disk_with_records(stores_ids=False)
+    disk.restore({}, "t-0")
+    logs = start(disk, stores_ids=False)
+
+    def checkpoint_as_another_thread(count: int, name: str, path: str) -> None:
+        if name == "rename" and "/" not in path and not logs.checkpoint_lock.locked():
+            logs.checkpoint().write()
+
+    disk.on_operation = checkpoint_as_another_thread
+    logs.open_or_create(*KEY, TOPIC_ID, LogConfig(), hidden=True)
+    assert start(disk.kill(), **VIEWS["deleted"]).lost == {HIDDEN_KEY: 3}
+
+
+def test_a_new_topic_does_not_adopt_an_offloaded_log_without_an_id():
+    logs = start(disk := disk_with_records())
+    logs.logs[KEY].start_tiering()
+    logs.logs[KEY].reset_to(100, [(4, 0)])
+    assert logs.close()
+    disk.remove("t-0/partition.metadata")
+    with pytest.raises(KafkaError, match="move the directory off the volume"):
+        start(disk, **VIEWS["recreated"]).open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig())
+
+
+def test_a_log_with_a_corrupt_id_is_purged_only_with_the_topic_of_its_checkpoint_entry():
+    disk = disk_with_records()
+    disk.write_atomic("t-0/partition.metadata", b"corrupt")
+    logs = start(disk)
+    assert "move the directory off the volume" in logs.offline[KEY]
+    assert logs.held([TOPIC_ID, NEXT_TOPIC_ID]) == [TOPIC_ID]
+    assert logs.purge(NEXT_TOPIC_ID)
+    assert disk.exists("t-0")
+    assert logs.purge(TOPIC_ID)
+    assert logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig()).end_offset == 0
+    assert logs.lost == {}
