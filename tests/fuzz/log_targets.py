@@ -62,6 +62,13 @@ def _sound_log() -> dict[str, bytes]:
     return {path: bytes(inode.data) for path, inode in disk.files()}
 
 
+def _log_with_flipped_bit() -> dict[str, bytes]:
+    path = f"{_DIRECTORY}/{0:020d}.log"
+    segment = bytearray(_sound_log()[path])
+    segment[-2] ^= 1
+    return _sound_log() | {path: bytes(segment)}
+
+
 def _disk(files: dict[str, bytes]) -> SimDisk:
     disk = SimDisk()
     disk.makedirs(_DIRECTORY)
@@ -102,11 +109,30 @@ def _read_all(log: Log, max_bytes: int) -> list[tuple[int, bytes]]:
     return found
 
 
+def _check_kept_damage(log: Log) -> None:
+    """Recovery keeps a batch with one flipped bit for a repair. It must list that batch, and no read may return it."""
+    listed = [(segment.path, damaged) for segment in log.segments for damaged in segment.damage]
+    for error in corrupt_batches(log):
+        # That check notices a raised offset only at the next batch.
+        assert any(
+            path == error.path and error.position in (damaged.start, damaged.end) for path, damaged in listed
+        )
+    for _, damaged in listed:
+        try:
+            part = log.read(damaged.first_offset, 1 << 20, log.end_offset, min_one_batch=True)
+        except KafkaError:
+            continue
+        assert part is None, f"{damaged} was served"
+
+
 def damaged_log(data: bytes) -> None:
     """Any bytes in any file of the log, after an unclean stop."""
     disk = _disk(_unpack(data, sorted(_sound_log())))
     log = _open(disk, clean=False)
     assert log.synced_end == log.end_offset >= log.start_offset >= 0
+    if any(segment.damage for segment in log.segments):
+        _check_kept_damage(log)
+        return
     assert not corrupt_batches(log)
     before = _read_all(log, 1 << 20)
     batch = bytearray(build_batch([Record(timestamp=_NOW_MS, value=b"new")]))
@@ -198,7 +224,7 @@ _DAMAGE = (KafkaError, DiskError)
 _INDEXES = {name: content for name, content in _sound_log().items() if name.endswith("index")}
 
 LOG_TARGETS = (
-    Target("damaged-log", damaged_log, (), (_pack(_sound_log()),)),
+    Target("damaged-log", damaged_log, (), (_pack(_sound_log()), _pack(_log_with_flipped_bit()))),
     Target("damaged-log-trusted", damaged_log_trusted, _DAMAGE, (_pack(_sound_log()),)),
     Target(
         "damaged-indexes", damaged_indexes, (), (b"\0" + _pack(_INDEXES), b"\0\xff\xff" + _pack(_INDEXES))
