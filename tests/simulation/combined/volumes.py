@@ -114,6 +114,11 @@ class Volumes(Feature):
                 draft.add_step(
                     rng, "flip-file", details | {"kind": rng.choice(PARTITION_FILES + BROKER_FILES)}
                 )
+        if "store" in draft.rollbacks and "directory" in draft.rollbacks:
+            # A broker without its saved view is overruled and leaves ISRs, so the older log may be their last member.
+            draft.steps[:] = [
+                step for step in draft.steps if step.details.get("kind") != "cluster-state.json"
+            ]
 
     def before_client_read(self, partition: Partition) -> None:
         """Make consumers retry on damaged logs."""
