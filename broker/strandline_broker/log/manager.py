@@ -178,8 +178,8 @@ class LogManager:
         self._unrecovered: set[TopicPartition] = set()
         # Whether the data directory may have unsynced entries.
         self._names_dirty = False
-        # Whether the checkpoint files may still have entries for deleted or renamed logs.
-        self._checkpoints_stale = False
+        # The keys under which the checkpoint files may still have entries for deleted or renamed logs.
+        self._stale_keys: set[TopicPartition] = set()
         # The directories whose failed deletion has been logged.
         self._undeletable: set[str] = set()
         self.unsynced_deletions: list[str] = []
@@ -535,7 +535,7 @@ class LogManager:
             key = hidden_key if is_taken else listed_key
             self.missing[key] = topic_id
             self.lost[key] = self.lost[listed_key]
-            self._checkpoints_stale = True
+            self._stale_keys.update((listed_key, key))
 
     def _appears_hidden(self, key: TopicPartition) -> bool:
         """Return whether a log with records that had this key seems to have been hidden since the last checkpoint."""
@@ -684,7 +684,8 @@ class LogManager:
             self._move_aside(key, owner_id)
 
         # The visible name may have belonged to another topic, whose checkpoint entries must be gone before its reuse.
-        if not hidden:
+        # Other stale keys can wait, or an undelete would rewrite the checkpoints once for each partition.
+        if not hidden and key in self._stale_keys:
             self._rewrite_stale_checkpoints()
         is_free = not self._disk.exists(directory) or self._is_blank(key)
         if is_free and self._belongs_to(other_key, topic_id):
@@ -816,7 +817,8 @@ class LogManager:
                 self._checkpoint_before_rename(old, new)
             self._disk.rename(old_path, new_path)
             self.rings.note_renamed(old_path, new_path)
-            self._names_dirty = self._checkpoints_stale = True
+            self._names_dirty = True
+            self._stale_keys.add(old)
             self._fresh.discard(old)
             if old in self._unrecovered:
                 self._unrecovered.remove(old)
@@ -841,7 +843,7 @@ class LogManager:
 
     def _checkpoint_before_rename(self, old: TopicPartition, new: TopicPartition) -> None:
         """Ensure that a start finds a log's recovery point under either key. Hold `checkpoint_lock`. Raises DiskError."""
-        self._checkpoints_stale = True
+        self._stale_keys.update((old, new))
         points = self._current_recovery_points() | self.lost
         if not self._stores_topic_ids:
             points[new] = points.get(old, 0)
@@ -990,7 +992,7 @@ class LogManager:
                 if key not in self.missing:
                     self.lost.pop(key, None)
             self.names_round += 1
-        self._checkpoints_stale = True
+        self._stale_keys.update(keys)
         try:
             self._rewrite_stale_checkpoints()
         except OSError as error:
@@ -998,11 +1000,12 @@ class LogManager:
 
     def _rewrite_stale_checkpoints(self) -> None:
         """Rewrite the checkpoints if they may have entries for deleted or renamed logs. Raises DiskError."""
-        if self._checkpoints_stale:
+        stale_keys = self._stale_keys.copy()  # another thread may add keys during the write
+        if stale_keys:
             with self.checkpoint_lock:
                 self.write_offsets(CLEANER_OFFSETS, dict(self.cleaned))
             self.checkpoint().write()
-            self._checkpoints_stale = False
+            self._stale_keys -= stale_keys
 
     def _remove_in_background(self, path: str) -> None:
         def remove() -> None:

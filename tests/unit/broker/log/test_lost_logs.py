@@ -337,3 +337,23 @@ def test_a_log_with_a_corrupt_id_is_purged_only_with_the_topic_of_its_checkpoint
     assert logs.purge(TOPIC_ID)
     assert logs.open_or_create(*KEY, NEXT_TOPIC_ID, LogConfig()).end_offset == 0
     assert logs.lost == {}
+
+
+def checkpoint_writes_of_an_undelete(partition_count: int) -> int:
+    logs = start(disk := SimDisk())
+    keys = [("t", partition) for partition in range(partition_count)]
+    for key in keys:
+        append(logs.open_or_create(*key, TOPIC_ID, LogConfig()), make_batch(3))
+    logs.checkpoint(dict.fromkeys(keys, 3)).write()
+    for key in keys:
+        logs.open_or_create(*key, TOPIC_ID, LogConfig(), hidden=True)
+
+    paths = []
+    disk.on_operation = lambda count, name, path: paths.append(path)
+    for key in keys:
+        assert logs.open_or_create(*key, TOPIC_ID, LogConfig()).end_offset == 3
+    return sum(RECOVERY_POINTS in path for path in paths)
+
+
+def test_an_undelete_does_not_write_the_checkpoints_for_each_partition():
+    assert checkpoint_writes_of_an_undelete(20) == checkpoint_writes_of_an_undelete(2) > 0
