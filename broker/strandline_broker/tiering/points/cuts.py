@@ -39,6 +39,11 @@ BLOCKED_SHARE = 0.25
 """A partition whose upload is blocked is left uncovered after this share of the interval between points."""
 MAX_BLOCKED_S = 900.0
 """The upper limit of that wait, for long intervals."""
+MAX_BLOCKED_DELETION_S = 15.0
+"""The limit of that wait once uncommitted records also block a DeleteRecords request.
+
+It is above the transaction timeout of Kafka Streams (10 s), and below the request timeout of admin clients (20 to 60 s).
+"""
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""
 ROLLS_PER_S = 10
@@ -58,6 +63,8 @@ class PartitionCuts:
         self._clock = clock
         self._frozen: dict[PartitionId, Archiver] = {}
         self._cuts: dict[PartitionId, Cut] = {}
+        # The time at which each partition that blocks a DeleteRecords request is left uncovered.
+        self._deletion_deadlines: dict[PartitionId, float] = {}
         self.covered: dict[PartitionId, Cut] = {}
         self.uncovered: dict[PartitionId, str] = {}
 
@@ -99,19 +106,28 @@ class PartitionCuts:
         while self._frozen:
             yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             for key, archiver in list(self._frozen.items()):
-                now = self._clock.monotonic()
-                turn_at = began + delays_s.get(key, 0.0)
-                # DeleteRecords waits for the end of the freeze, and could time out before the log's turn.
-                may_roll = now >= turn_at or archiver.partition.has_waiting_deletion()
-                problem = self._advance(key, archiver, may_roll=may_roll)
-                if problem and now > turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
-                    self._leave_uncovered(key, problem)
-                elif key in self._frozen and now > turn_at + max(interval_s, MIN_UPLOAD_LIMIT_S):
-                    self._leave_uncovered(key, "the upload took too long")
-                if now >= yield_at:
+                self._poll(key, archiver, began + delays_s.get(key, 0.0), interval_s)
+                if self._clock.monotonic() >= yield_at:
                     await asyncio.sleep(0)
                     yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             await asyncio.sleep(POLL_INTERVAL_S if self._frozen else 0)
+
+    def _poll(self, key: PartitionId, archiver: Archiver, turn_at: float, interval_s: float) -> None:
+        """Advance a partition, and leave it uncovered if it has waited too long since its turn to roll."""
+        now = self._clock.monotonic()
+        # DeleteRecords waits for the end of the freeze, and could time out before the log's turn.
+        has_waiting_deletion = archiver.partition.has_waiting_deletion()
+        problem = self._advance(key, archiver, may_roll=now >= turn_at or has_waiting_deletion)
+        if key not in self._frozen:
+            return
+        # While the bucket fails, the end of the freeze would not help the request.
+        if problem and has_waiting_deletion and not archiver_problem(archiver):
+            self._deletion_deadlines.setdefault(key, now + MAX_BLOCKED_DELETION_S)
+        blocked_deadline = turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S)
+        if problem and now > min(blocked_deadline, self._deletion_deadlines.get(key, math.inf)):
+            self._leave_uncovered(key, problem)
+        elif now > turn_at + max(interval_s, MIN_UPLOAD_LIMIT_S):
+            self._leave_uncovered(key, "the upload took too long")
 
     def _roll_delays_s(self, interval_s: float) -> dict[PartitionId, float]:
         """Return how long each log that must roll waits for its turn.
