@@ -84,11 +84,12 @@ def measured(environment: Environment) -> Measured:
 
 
 @pytest.fixture
-def hooks(environment: Environment) -> Hooks:
-    """The node operations. The test is skipped if none are available."""
+def hooks(environment: Environment, kube: Kube) -> Iterator[Hooks]:
+    """The node operations. The test is skipped if none are available, and ends when all nodes accept pods again."""
     if environment.hooks is None:
         pytest.skip("E2E_HOOKS is not set: nothing can be done to the machines of this cluster")
-    return environment.hooks
+    yield environment.hooks
+    kube.wait_for_nodes()
 
 
 @pytest.fixture(scope="session")

@@ -16,6 +16,8 @@ from e2e.environment import Environment
 
 GROUP, VERSION = "strandline.io", "v1alpha1"
 _REQUEST_TIMEOUT_S = 15
+_OUTAGE_TAINTS = frozenset({"node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"})
+_NODES_READY_S = 180.0
 _LOOK_INTERVAL_S = 0.2
 
 T = TypeVar("T")
@@ -111,6 +113,16 @@ class Kube:
         self._custom.patch_namespaced_custom_object(
             GROUP, VERSION, namespace, plural, name, patch, _request_timeout=_REQUEST_TIMEOUT_S
         )
+
+    def wait_for_nodes(self) -> None:
+        """Wait until every node is ready and has lost the taints of an outage, which would keep new pods away."""
+
+        def has_recovered(node: Any) -> bool:
+            conditions = {entry.type: entry.status for entry in node.status.conditions or ()}
+            taint_keys = {taint.key for taint in node.spec.taints or ()}
+            return conditions.get("Ready") == "True" and not taint_keys & _OUTAGE_TAINTS
+
+        wait_for(lambda: all(map(has_recovered, self.core.list_node().items)), _NODES_READY_S, "the nodes")
 
     def events(self, namespace: str, name: str) -> list[tuple[str, str]]:
         """Return (reason, message) of the Events on an object, oldest first."""

@@ -100,6 +100,8 @@ def _prepare(cluster: Demo, *, topic_count: int) -> BrokerPod:
     """Add Topics, wait for a stable Cluster, and return a leader that is not on the active operator's node."""
     kube = cluster.kube
     cluster.wait_until_ready()
+    nodes = [pod.node for pod in cluster.brokers()]
+    assert len(set(nodes)) == len(nodes), f"a node's fault would affect several brokers: {nodes}"
     for_cluster = {"clusterRef": {"name": cluster.name}}
     numbers = range(len(kube.customs(NAMESPACE, "topics")), topic_count)
     if numbers:
