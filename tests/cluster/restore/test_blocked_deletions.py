@@ -1,6 +1,7 @@
-"""DeleteRecords waits for a restore point, but not for a long transaction that blocks the point."""
+"""DeleteRecords waits for a restore point, and postpones it once if a long transaction blocks the point."""
 
 import asyncio
+import json
 
 import pytest
 from tests.harness.in_process import now, run, until
@@ -8,6 +9,7 @@ from tests.harness.points.cluster import Failing, source
 from tests.harness.txn.cluster import leader_of
 
 from strandline_broker.tiering.points.cuts import MAX_BLOCKED_DELETION_S
+from strandline_broker.tiering.points.messages import Response
 
 
 async def start_point(cluster):
@@ -37,6 +39,48 @@ def test_delete_records_postpones_a_point_only_behind_a_long_transaction(tmp_pat
             assert (now() - began > open_for_s + 5) == is_postponed
 
     run(test())
+
+
+async def delete_behind_transaction(partition, producer, offset):
+    """Delete records during the next attempt, and return whether that succeeded before the open transaction ended."""
+    await until(lambda: partition.tier.frozen_at is not None)
+    deleting = asyncio.ensure_future(partition.delete_records(offset))
+    await asyncio.sleep(MAX_BLOCKED_DELETION_S + 5)
+    has_succeeded = deleting.done()
+    await producer.end()
+    await producer.completed()
+    assert await deleting == offset
+    return has_succeeded
+
+
+# The topic's leader is the writer in one of these cases, and responds over the network in the others.
+@pytest.mark.parametrize("index", range(3))
+def test_repeated_deletions_postpone_each_point_once_and_leave_it_complete(tmp_path, index):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("t", partitions=3)
+            await cluster.write("t", b"a", b"b", b"c", b"d", index=index)
+            partition = (await leader_of(cluster.three, "t", index)).partition("t", index)
+            producer = await cluster.producer()
+            for offset in (1, 3):
+                await producer.send("t", b"first", index=index)
+                previous = cluster.state.name
+                cluster.writer.points.writer.request()
+                assert await delete_behind_transaction(partition, producer, offset)
+                await producer.send("t", b"second", index=index)
+                assert not await delete_behind_transaction(partition, producer, offset + 1)
+                await until(lambda previous=previous: cluster.state.name != previous)
+                assert not cluster.state.uncovered
+            # The deletion of `d` came after the last point.
+            assert (await cluster.restore()).values("t", index) == [b"d", b"first", b"second", b"first"]
+
+    run(test())
+
+
+def test_a_response_of_an_earlier_version_blocks_no_deletion():
+    fields = json.loads(Response(is_pending=True, blocks_deletion=True).encode())
+    assert fields.pop("blocksDeletion")
+    assert Response.decode(memoryview(json.dumps(fields).encode())) == Response({}, is_pending=True)
 
 
 def test_delete_records_does_not_shorten_the_wait_for_a_failing_bucket(tmp_path):

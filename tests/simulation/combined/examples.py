@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
+from tests.simulation.combined.blocked_deletions import BlockedDeletions
 from tests.simulation.combined.bucket_damage import KEPT, KEPT_TOPIC, BucketDamage
 from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
@@ -92,6 +93,9 @@ _GROUPS = fixed_schedule(
     topics=(TopicPlan(COMPACTED, 1, compacted_config()), QUIET_TOPIC),
     settings=GROUP_SETTINGS | {INTERVAL: "2000"},
 )
+_BLOCKED_DELETIONS = fixed_schedule(
+    step(2.0, "delete-during-points", lasts=12.0), step(13.0, "lose-cluster"), settings={INTERVAL: "4000"}
+)
 _LOSSES = fixed_schedule(
     step(1.0, "start-members"),
     step(6.0, "delete-oldest", topic=TIERED, share=0.9),
@@ -161,6 +165,7 @@ EXAMPLES = {
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "blocked deletions": Example((BlockedDeletions,), _BLOCKED_DELETIONS),
     "default replicas": Example((DefaultReplicas,), _DEFAULT_REPLICAS),
     "losses": Example((Losses, Renames), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from tests.harness.partition_probes import probed
 from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
+from tests.simulation.combined.blocked_deletions import BlockedDeletions
 from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
@@ -96,6 +97,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Volumes,
     ColdPages,
     Points,
+    BlockedDeletions,
     Suspension,
     Balancing,
     Contention,

@@ -98,7 +98,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
     shares = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset"}
     shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
     shares |= {"add-dead-letters", "block-dead-letters", "declare-group-configs", "mistype-group-config"}
-    features |= {"watch-losses", "pause-uploads", "request-seals"}
+    features |= {"watch-losses", "pause-uploads", "request-seals", "delete-during-points"}
     features |= {"rename-topic", "apply-bare-topic", "mistype-retention", "lose-partition-sets"}
     features |= {"impair-store", "long-impairment", "limit-segments", "sicken"}
     tenants = {"add-tenants", "share-tenant-topic", "claim-access", "rename-user"}

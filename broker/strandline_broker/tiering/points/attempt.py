@@ -55,6 +55,10 @@ class CoverageError(AttemptError):
     """The point would not cover a partition that the previous point covers."""
 
 
+class BlockedDeletionError(AttemptError):
+    """The attempt was abandoned, so that a DeleteRecords request on a frozen partition does not time out."""
+
+
 class _Role(NamedTuple):
     """The facts about a partition that must not change during an attempt."""
 
@@ -118,17 +122,20 @@ class Attempt:
         previous: PointName,
         known_topics: Mapping[UUID, PointTopic],
         may_omit: Collection[PartitionId] | None,
+        yields_to_deletion: bool,
     ) -> None:
         """`previous` is the highest stored point.
 
         `known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
         `may_omit` are the partitions that may be uncovered, or None if any may.
+        With `yields_to_deletion`, `run` raises BlockedDeletionError if a broker reports a blocked DeleteRecords request.
         """
         self._name = name
         self._previous = previous
         self._links = links
         self._view = view
         self._may_omit = may_omit
+        self._yields_to_deletion = yields_to_deletion
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
         self._slices = self._capture_view()
@@ -141,10 +148,7 @@ class Attempt:
             for step in (Step.HOLD, Step.OFFSETS, Step.CUT, Step.RELEASE):
                 await self._send_step(step, self.brokers)
             await self._verify()
-            pending: Collection[int] = self.brokers
-            while pending:
-                responses = await self._send_step(Step.COLLECT, pending)
-                pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
+            await self._collect()
         except AttemptError:
             request = Request(Step.ABANDON, self._name)
             await asyncio.gather(*(self._links.send(broker_id, request) for broker_id in self.brokers))
@@ -246,6 +250,16 @@ class Attempt:
             for key, role in islice(_roles(part).items(), former_count, None):
                 new[key] = role.excluded or "just created"
         return new
+
+    async def _collect(self) -> None:
+        """Repeat Collect until every broker has stored its part. Raises AttemptError."""
+        pending: Collection[int] = self.brokers
+        while pending:
+            responses = await self._send_step(Step.COLLECT, pending)
+            for broker_id, response in responses.items():
+                if response.blocks_deletion and self._yields_to_deletion:
+                    raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
+            pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
 
     async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
         return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))

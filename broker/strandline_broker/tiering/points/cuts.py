@@ -40,7 +40,7 @@ BLOCKED_SHARE = 0.25
 MAX_BLOCKED_S = 900.0
 """The upper limit of that wait, for long intervals."""
 MAX_BLOCKED_DELETION_S = 15.0
-"""The limit of that wait once uncommitted records also block a DeleteRecords request.
+"""A DeleteRecords request that has waited this long for a blocked upload is reported to the writer.
 
 It is above the transaction timeout of Kafka Streams (10 s), and below the request timeout of admin clients (20 to 60 s).
 """
@@ -63,7 +63,7 @@ class PartitionCuts:
         self._clock = clock
         self._frozen: dict[PartitionId, Archiver] = {}
         self._cuts: dict[PartitionId, Cut] = {}
-        # The time at which each partition that blocks a DeleteRecords request is left uncovered.
+        # For each frozen partition whose blocked upload delays a DeleteRecords request, the time to report that.
         self._deletion_deadlines: dict[PartitionId, float] = {}
         self.covered: dict[PartitionId, Cut] = {}
         self.uncovered: dict[PartitionId, str] = {}
@@ -121,13 +121,19 @@ class PartitionCuts:
         if key not in self._frozen:
             return
         # While the bucket fails, the end of the freeze would not help the request.
-        if problem and has_waiting_deletion and not archiver_problem(archiver):
+        if not problem or archiver_problem(archiver):
+            self._deletion_deadlines.pop(key, None)
+        elif has_waiting_deletion:
             self._deletion_deadlines.setdefault(key, now + MAX_BLOCKED_DELETION_S)
-        blocked_deadline = turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S)
-        if problem and now > min(blocked_deadline, self._deletion_deadlines.get(key, math.inf)):
+        if problem and now > turn_at + min(interval_s * BLOCKED_SHARE, MAX_BLOCKED_S):
             self._leave_uncovered(key, problem)
         elif now > turn_at + max(interval_s, MIN_UPLOAD_LIMIT_S):
             self._leave_uncovered(key, "the upload took too long")
+
+    def blocks_deletion(self) -> bool:
+        """Return whether a blocked upload has delayed a DeleteRecords request for `MAX_BLOCKED_DELETION_S`."""
+        now = self._clock.monotonic()
+        return any(now > deadline for deadline in self._deletion_deadlines.values())
 
     def _roll_delays_s(self, interval_s: float) -> dict[PartitionId, float]:
         """Return how long each log that must roll waits for its turn.
@@ -187,6 +193,7 @@ class PartitionCuts:
         self._unfreeze(key)
 
     def _unfreeze(self, key: PartitionId) -> None:
+        self._deletion_deadlines.pop(key, None)
         tier = self._frozen.pop(key).partition.tier
         assert tier is not None, "only tiered partitions are archived"
         tier.unfreeze()

@@ -109,11 +109,18 @@ class Response(NamedTuple):
     """Whether Collect must be repeated, because uploads continue."""
     error: str = ""
     """Why the step failed, or an empty string."""
+    blocks_deletion: bool = False
+    """Whether a DeleteRecords request may time out unless the attempt ends. False from brokers before format 9."""
 
     def encode(self) -> bytes:
         """Return the response's body."""
         return orjson.dumps(
-            {"uncovered": group_by_reason(self.uncovered), "pending": self.is_pending, "error": self.error}
+            {
+                "uncovered": group_by_reason(self.uncovered),
+                "pending": self.is_pending,
+                "error": self.error,
+                "blocksDeletion": self.blocks_deletion,
+            }
         )
 
     @classmethod
@@ -121,7 +128,12 @@ class Response(NamedTuple):
         """Decode a response's body. Raises DecodeError."""
         try:
             fields = orjson.loads(body)
-            return cls(reasons_of(fields["uncovered"]), bool(fields["pending"]), str(fields["error"]))
+            return cls(
+                uncovered=reasons_of(fields["uncovered"]),
+                is_pending=bool(fields["pending"]),
+                error=str(fields["error"]),
+                blocks_deletion=bool(fields.get("blocksDeletion")),
+            )
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point response: {error!r}") from error
 

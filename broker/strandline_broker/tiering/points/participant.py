@@ -253,7 +253,7 @@ class Participant:
         if attempt is not self._attempt:
             raise AttemptError("it has ended the attempt")
         if not attempt.storing.done():
-            return Response(is_pending=True)
+            return Response(is_pending=True, blocks_deletion=attempt.partitions.blocks_deletion())
         self.end_attempt()
         return Response(attempt.partitions.uncovered, error=attempt.storing.result())
 

@@ -17,7 +17,10 @@ protection stays on.
 
 An attempt that would miss a partition that the previous point covers is a *setback*. The cause may be brief, such as a
 change of leader, so the writer keeps the previous point and retries. After `MAX_SETBACKS`, it accepts the smaller point.
-See design section 7.8.
+
+A DeleteRecords request waits for an attempt, which in turn may wait for an open transaction. The writer then abandons the
+attempt, but only once for each point, because applications such as Kafka Streams delete records periodically. That is not
+a setback, so a deletion never costs the point a partition. See design section 7.8.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline_broker.problems import Tier
 from strandline_broker.seams.waiting import wait_for_event
-from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, CoverageError
+from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, BlockedDeletionError, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.flush import MAX_PROBLEM_LENGTH, to_annotation
@@ -138,6 +141,8 @@ class PointWriter:
         # The attempts since the last point that have failed, and those that lacked only some partitions.
         self._failures = 0
         self._setbacks = 0
+        # Whether an attempt since the last point was abandoned for a DeleteRecords request.
+        self._has_yielded_to_deletion = False
         # Why the last attempts produced no point, or an empty string.
         self._problem = ""
         # Why the last point was unusable, until a new one replaces it.
@@ -259,6 +264,10 @@ class PointWriter:
                 await self._take_point(epoch, interval_ms)
             else:
                 await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
+        except BlockedDeletionError as error:
+            logger.info("the restore point is postponed, because %s", error)
+            self._has_yielded_to_deletion = True
+            return longest_retry_s
         except CoverageError as error:
             logger.info(
                 "the restore point is postponed, because it would not cover all partitions: %s", error
@@ -271,6 +280,7 @@ class PointWriter:
                 await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
             return min(self._backoff.next_s(), longest_retry_s)
         self._failures = self._setbacks = 0
+        self._has_yielded_to_deletion = False
         self._problem = ""
         self._backoff.reset()
         period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
@@ -291,7 +301,7 @@ class PointWriter:
             await self._withdraw(epoch, f"{POINTS_FAILED}: {problem}")
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
-        """Run the steps in the module's docstring. Raises CoverageError for a setback, or one of `_FAILURES`."""
+        """Run the steps in the module's docstring. Raises CoverageError, BlockedDeletionError or one of `_FAILURES`."""
         name = self._next_name(epoch)
         previous = await self._load_previous(name)
         points = points_of(self._view.state)
@@ -309,6 +319,7 @@ class PointWriter:
                 previous=previous.name,
                 known_topics={**self._vanished, **previous.topics},
                 may_omit=previous.uncovered if must_keep_coverage else None,
+                yields_to_deletion=not self._has_yielded_to_deletion,
             )
             # The attempt has just captured the leader epochs from the view, and verifies them after the cut. If this
             # broker is the writer in that same view, the verification also proves that it was not deposed.
