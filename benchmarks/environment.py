@@ -46,8 +46,9 @@ def describe(directory: Path) -> str:
     memory_gb = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 1e9
     kernel = platform.release().partition("-")[0]
     return (
-        f"{os.cpu_count()} x {_processor()}, {memory_gb:.0f} GB, {platform.system()} {kernel}, {file_system(directory)}, "
-        f"Python {platform.python_version()}, librdkafka {libversion()[0]}, {SCANNER_FORM} scanner"
+        f"{os.cpu_count()} vCPUs of {_processor()}, {memory_gb:.0f} GB, {platform.system()} {kernel}, "
+        f"{file_system(directory)}, Python {platform.python_version()}, "
+        f"librdkafka {libversion()[0]}, {SCANNER_FORM} scanner"
     )
 
 

@@ -135,7 +135,7 @@ def _describe_warmth(figures: Figures) -> str:
         if share >= warm_kafka.WARM_JIT_PERCENT:
             cold.append(title)
     if cold:
-        return f"Kafka's JIT compiler was still busy after its warm-up, which favors Strandline ({', '.join(cold)})."
+        return f"Kafka's JIT compiler was still busy after its warm-up, which favors Strandline's {' and '.join(cold)}."
     return "Kafka's JVM was warm."
 
 

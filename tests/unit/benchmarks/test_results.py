@@ -86,7 +86,7 @@ def test_page_chart_and_readme_show_the_recorded_values_and_no_commit():
     ("share", "statement"),
     [
         ({"steady_jit_percent": 4}, "was warm"),
-        ({"steady_jit_percent": 6}, "favors Strandline (CPU)"),
+        ({"steady_jit_percent": 6}, "favors Strandline's CPU"),
         ({}, "incomplete"),
     ],
 )
