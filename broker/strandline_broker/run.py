@@ -98,9 +98,9 @@ def run(config: BrokerConfig) -> int:
     except (IdentityError, OSError, StoreError) as error:
         return _report_failures(config, [str(error)])
     except Exception as error:
+        logger.exception("the broker stops because of an unexpected error")
         # Only the type is reported, because the text of an unexpected error could contain a secret.
-        _report_failures(config, [f"unexpected {type(error).__name__}; the log has the traceback"])
-        raise
+        return _report_failures(config, [f"unexpected {type(error).__name__}; the log has the traceback"])
 
 
 def _configure_logging(level: str) -> None:

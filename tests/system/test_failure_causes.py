@@ -27,6 +27,22 @@ def test_the_reason_of_an_exit_is_in_the_termination_message(tmp_path):
     assert "Not a directory" in message.read_text()
 
 
+def test_the_traceback_of_an_unexpected_error_precedes_the_message_that_refers_to_it(tmp_path):
+    code = """
+import sys
+from strandline_broker import run
+from strandline_broker.config.broker import load
+run.raise_limit = lambda: 1 / 0
+sys.exit(run.run(load(None, ["broker_id=0", "data_dir=data", "store=sqlite:cluster.db"], {})))
+"""
+    command = [sys.executable, "-c", code]
+    result = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG_TIMEOUT_S, check=False
+    )
+    assert result.returncode == 1
+    assert result.stderr.index("Traceback") < result.stderr.index("unexpected ZeroDivisionError")
+
+
 def test_a_rejected_token_is_a_problem_until_the_rejections_end(tmp_path, tmp_path_factory):
     async def scenario():
         problems = Problems(lambda: 0)
