@@ -124,3 +124,22 @@ async def scenario():
 asyncio.run(scenario())
 """
     assert printed_words(INTER_BROKER + code, token_file, reserve_ports()) == ["rejected"]
+
+
+def test_two_threads_load_the_request_and_the_response_of_one_version():
+    """The warm-up thread does this while the event loop serves the same API."""
+    code = """
+from concurrent.futures import ThreadPoolExecutor, wait
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.schema import struct_of
+loads = []
+
+def load_response_during_import(event, arguments):
+    if event == "import" and arguments[0] == "kio.schema.create_topics.v7.response" and not loads:
+        loads.append(ThreadPoolExecutor(1).submit(struct_of, ApiKey.CREATE_TOPICS, 7, is_request=False))
+        wait(loads, timeout=0.5)  # lets the other thread run until it blocks
+
+sys.addaudithook(load_response_during_import)
+print(struct_of(ApiKey.CREATE_TOPICS, 7, is_request=True).is_request, loads[0].result().is_request)
+"""
+    assert printed_words(code) == ["True", "False"]

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
+import importlib
 import struct
 import sys
 import types
@@ -653,6 +654,9 @@ def struct_of(api_key: int, version: int, *, is_request: bool) -> Struct:
     """Return the compiled schema of a message. Raises UnsupportedVersion if there is none."""
     if version not in _versions(api_key):
         raise UnsupportedVersion(api_key, version)
+    # This package imports both the request's and the response's module, and Python locks a module before its package.
+    # Two threads that began with one module each would deadlock, so every thread begins with the package.
+    importlib.import_module(f"kio.schema.{api_key_map[api_key]}.v{version}")
     cls = load_request_schema(api_key, version) if is_request else load_response_schema(api_key, version)
     return Struct(cls, api_key, version, "", is_request=is_request)
 
