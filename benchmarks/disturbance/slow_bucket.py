@@ -29,6 +29,11 @@ from benchmarks.systems import HOST
 
 MIN_LATENCY_MS, MAX_LATENCY_MS = 30, 50
 _PREFIX = "backfill"
+_OTHER_FIELDS = (
+    f"<LastModified>2026-01-01T00:00:00.000Z</LastModified><ETag>&quot;{'0' * 32}&quot;</ETag>"
+    "<StorageClass>STANDARD</StorageClass>"
+)
+"""S3 lists these with each object, and a client pays for parsing them."""
 _KEYS_PER_PAGE = 1000
 _CHECKSUM = "x-amz-checksum-crc32c"
 _CREDENTIALS = {
@@ -135,7 +140,8 @@ class _Server:
         page_size = int(query.get("max-keys", _KEYS_PER_PAGE))
         keys = [key for key in self._sorted_keys[first : first + page_size] if key.startswith(prefix)]
         entries = [
-            f"<Contents><Key>{key}</Key><Size>{len(self._objects[key])}</Size></Contents>" for key in keys
+            f"<Contents><Key>{key}</Key><Size>{len(self._objects[key])}</Size>{_OTHER_FIELDS}</Contents>"
+            for key in keys
         ]
         if len(keys) == page_size:
             entries.append(

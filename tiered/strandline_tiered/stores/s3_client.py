@@ -41,6 +41,7 @@ from strandline_tiered.stores.object_store import (
     Unavailable,
     check_key,
 )
+from strandline_tiered.stores.s3_listing import extract_objects
 
 logger = logging.getLogger(__name__)
 MIN_PART_BYTES = 5 << 20
@@ -388,6 +389,7 @@ class ClientHolder:
         # Not every server supports `Expect: 100-continue`, and it costs a round trip on those that do.
         client.meta.events.unregister("before-call.s3", add_expect_header)
         client.meta.events.register("before-call.s3.DeleteObjects", _add_content_md5)
+        client.meta.events.register("before-parse.s3.ListObjectsV2", extract_objects)
         for operation in ("CompleteMultipartUpload", "ListObjectsV2", "ListObjectVersions"):
             client.meta.events.register(f"after-call.s3.{operation}", _require_body)
         return _SharedClient(client, connections, self._now())
