@@ -36,7 +36,7 @@ from strandline_broker.config.listeners import WILDCARD_HOSTS
 from strandline_broker.errors import IdentityError
 from strandline_broker.membership.lease_keeper import LeaseThread
 from strandline_broker.seams.clock import SystemClock
-from strandline_broker.seams.collector import raise_gc_threshold
+from strandline_broker.seams.collector import raise_gc_threshold, shorten_gc_pauses
 from strandline_broker.seams.event_loop import new_event_loop
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
@@ -305,6 +305,7 @@ class _DeferredStartup:
             await self._broker.announce_http(host, port)
         await loop.run_in_executor(None, cold.warm_up, self._broker.registry.ranges)
         gc.freeze()
+        shorten_gc_pauses()
 
 
 async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterStore:

@@ -47,7 +47,10 @@ FIRST_PAUSE_S: Final = 0.2
 """The backoff after a first failure. It grows with each further failure in a row."""
 LONGEST_PAUSE_S: Final = 30.0
 """The maximum backoff. The backoff is reset if a task ran for longer than this before it failed."""
-_ITEMS_PER_STEP: Final = 100
+_MIN_GROUP_SIZE: Final = 25
+_MAX_GROUP_SIZE: Final = 100
+_PREFERRED_GROUP_COUNT: Final = 40
+"""Beyond this count, `in_groups` makes its groups larger, because each one waits for a pass of a loop that may be busy."""
 _Item = TypeVar("_Item")
 
 
@@ -58,10 +61,11 @@ async def in_groups(items: Iterable[_Item]) -> AsyncIterator[list[_Item]]:
     caller's collection may change meanwhile.
     """
     all_items = list(items)
-    for start in range(0, len(all_items), _ITEMS_PER_STEP):
+    size = min(max(len(all_items) // _PREFERRED_GROUP_COUNT, _MIN_GROUP_SIZE), _MAX_GROUP_SIZE)
+    for start in range(0, len(all_items), size):
         if start:
             await asyncio.sleep(0)
-        yield all_items[start : start + _ITEMS_PER_STEP]
+        yield all_items[start : start + size]
 
 
 class Tasks:

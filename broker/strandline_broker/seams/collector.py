@@ -8,11 +8,18 @@ from contextlib import contextmanager
 
 # With the default of 700, the collector repeatedly scans thousands of partitions while they are opened or elected.
 _OBJECTS_PER_COLLECTION = 10_000
+# The middle generation is collected after about 7,500 new objects instead of 120,000. Full collections stay as rare.
+_THRESHOLDS_WHILE_SERVING = (2_500, 1, 175)
 
 
 def raise_gc_threshold() -> None:
     """Raise the collection threshold for a process that holds a whole cluster's state. Call it once, at startup."""
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
+
+
+def shorten_gc_pauses() -> None:
+    """Collect young objects in small portions, because clients wait for each collection. Call it after startup."""
+    gc.set_threshold(*_THRESHOLDS_WHILE_SERVING)
 
 
 @contextmanager
