@@ -48,9 +48,10 @@ def main(arguments: Sequence[str]) -> int:
                 experiment, _SYSTEMS[name], Path(directory), options
             ).items():
                 outcomes[f"{experiment.name}, {label}" if options.housekeeping else label] = outcome
-    build = options.build or f"{run.commit}, {run.form} form"
+    # The description of the machine includes this Python, which another build need not have.
+    build = f"{options.build}, measured by clients" if options.build else f"{run.commit}, {run.form} form,"
     columns = {label: outcome.values for label, outcome in outcomes.items()}
-    print(f"\n{build}, on {run.machine}\n\n{report.section(experiments[0], columns)}")
+    print(f"\n{build} on {run.machine}\n\n{report.section(experiments[0], columns)}")
     return int(any(outcome.has_failed for outcome in outcomes.values()))
 
 
