@@ -36,7 +36,9 @@ def incidents_of(*statuses: Mapping[str, Any]) -> dict[Incident, str]:
         # so the more specific message of the problem itself replaces theirs.
         entries = [*(status.get("conditions") or ()), *(status.get("problems") or ())]
         for entry in entries:
-            text = f"{entry.get('reason')}: {entry.get('message', '')} {entry.get('nextStep', '')}".rstrip()
+            text = f"{entry.get('reason')}: {entry.get('message', '')}"
+            if entry.get("nextStep"):
+                text += f". {entry['nextStep']}"
             for annotation, name in _SUGGESTED_ANNOTATION.findall(text):
                 messages[Incident(annotation, name.lower())] = text
     return messages

@@ -42,6 +42,8 @@ class Counts:
     under_min_isr: list[str] = field(default_factory=list)
     # The partitions without a live leader.
     offline: list[str] = field(default_factory=list)
+    # How many of the offline partitions can get a leader again when a broker returns.
+    awaiting_broker: int = 0
     # The offline partitions of users' topics whose in-sync replicas are all alive, but have lost their logs.
     replaced: list[str] = field(default_factory=list)
     # The same losses in internal topics. Each entry is the name that an administrator puts into the annotation
@@ -58,6 +60,7 @@ class Counts:
         self.under_replicated += other.under_replicated
         self.under_min_isr += other.under_min_isr
         self.offline += other.offline
+        self.awaiting_broker += other.awaiting_broker
         self.replaced += other.replaced
         self.incidents += other.incidents
         self.unopened += other.unopened
@@ -143,7 +146,9 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
                 counts.under_min_isr.append(name)
             if state.leader == NO_LEADER or state.leader not in live:
                 counts.offline.append(name)
-                if sets.topic_name not in INTERNAL_TOPICS and has_lost_all(state, live):
+                if not has_lost_all(state, live):
+                    counts.awaiting_broker += 1
+                elif sets.topic_name not in INTERNAL_TOPICS:
                     counts.replaced.append(name)
         incident = loss_incident(slice_, live)
         if incident is not None:
@@ -185,7 +190,10 @@ def partition_problems(counts: Counts) -> list[Problem]:
     sentences = []
     if counts.offline:
         offline = describe(counts.offline, "have no leader")
-        sentences.append(f"{offline}; they come back when a broker with an in-sync replica does")
+        if counts.awaiting_broker:
+            subject = "they" if counts.awaiting_broker == len(counts.offline) else "some"
+            offline += f"; {subject} come back when a broker with an in-sync replica does"
+        sentences.append(offline)
     if counts.replaced:
         sentences.append(
             f"All in-sync replicas of {first_names(counts.replaced)} have lost records: set "
