@@ -125,11 +125,16 @@ class TimedCluster:
         }
 
 
-def run_timed(scenario, *, brokers=3, min_isr=2, interval_s=0.5, config=None):
-    """Run `scenario` with a `TimedCluster` whose producers pause for `interval_s` between writes."""
+def run_timed(scenario, *, brokers=3, min_isr=2, interval_s=0.5, config=None, prepare=None):
+    """Run `scenario` with a `TimedCluster` whose producers pause for `interval_s` between writes.
+
+    `prepare` gets the simulated cluster before any process starts.
+    """
 
     async def main(loop):
         timed = TimedCluster(loop, brokers, interval_s)
+        if prepare is not None:
+            prepare(timed.cluster)
         await timed.start(min_isr, config or {})
         try:
             await scenario(timed)
