@@ -327,13 +327,16 @@ class FlushService:
         recorder = self._keeper.record
         epoch = recorder.epoch
         if epoch is None:
+            await self._clear_problem(flush)  # this broker may have been the writer
             return
         blocker = self._points.flush_problem(flush.id)
         if blocker is not None:
             # The restore point of this flush is not stored yet, so try again at the next poll. An empty text means that
-            # this is still normal. Otherwise the attempts have failed repeatedly, and the user must learn why.
+            # this is still normal. Otherwise the last attempt has failed, and the user must learn why.
             if blocker:
                 await self._report_problem(flush, f"no restore point can be taken: {blocker}")
+            else:
+                await self._clear_problem(flush)
             return
         await self._refresh_view(ACCESS_RULES, CLUSTER)
         try:
@@ -353,6 +356,12 @@ class FlushService:
         await self._report(
             FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:MAX_PROBLEM_LENGTH],))
         )
+
+    async def _clear_problem(self, flush: FlushState) -> None:
+        """Withdraw a reported problem, because the caller of a flush stops waiting if a problem lasts."""
+        report = report_of(self._lease_keeper.lease)
+        if report.belongs_to(flush):
+            await self._report(report._replace(problems=()))
 
     async def _confirm_deletion_mark(self, cluster: Cluster) -> None:
         """Write the deletion mark and confirm it on ClusterState. The operator then removes the brokers."""

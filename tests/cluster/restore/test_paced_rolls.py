@@ -25,9 +25,9 @@ async def write_to_all(cluster, partitions):
 def delay_turns(monkeypatch, delay_s):
     queue_rolls = cuts.PartitionCuts._queue_rolls
 
-    def queue_after_a_gap(self, interval_s):
+    def queue_after_a_gap(self, *arguments):
         self._tiering.pacer.add(self, "first", lambda: None, delay_s)
-        queue_rolls(self, interval_s)
+        queue_rolls(self, *arguments)
 
     monkeypatch.setattr(cuts.PartitionCuts, "_queue_rolls", queue_after_a_gap)
 

@@ -9,6 +9,7 @@ depends on the partition:
 | uncovered partition | result |
 |---|---|
 | of an internal topic | the attempt fails with `AttemptError` |
+| of a deleted topic | the point lists it, but the status does not |
 | one that the writer insists on | the attempt fails with `CoverageError` |
 | any other | the point lists it with the reason, and a restore uses its newest uploaded state |
 """
@@ -31,7 +32,7 @@ from strandline_cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, Parti
 from strandline_tiered.formats.restore_point import OPTED_OUT, PartitionId, PointTopic
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
     from uuid import UUID
 
     from strandline_broker.tiering.points.messages import Links
@@ -123,12 +124,14 @@ class Attempt:
         known_topics: Mapping[UUID, PointTopic],
         may_omit: Collection[PartitionId] | None,
         yields_to_deletion: bool,
+        on_uploading: Callable[[], None] = lambda: None,
     ) -> None:
         """`previous` is the highest stored point.
 
         `known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
         `may_omit` are the partitions that may be uncovered, or None if any may.
         With `yields_to_deletion`, `run` raises BlockedDeletionError if a broker reports a blocked DeleteRecords request.
+        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError to end the attempt.
         """
         self._name = name
         self._previous = previous
@@ -136,6 +139,7 @@ class Attempt:
         self._view = view
         self._may_omit = may_omit
         self._yields_to_deletion = yields_to_deletion
+        self._on_uploading = on_uploading
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
         self._slices = self._capture_view()
@@ -260,6 +264,8 @@ class Attempt:
                 if response.blocks_deletion and self._yields_to_deletion:
                     raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
             pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
+            if pending:
+                self._on_uploading()
 
     async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
         return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))
@@ -288,13 +294,17 @@ class Attempt:
             if response.error:
                 raise AttemptError(f"broker {broker_id} failed, because {response.error}")
         for response in responses.values():
-            self._leave_uncovered(response.uncovered)
+            # Each response to Collect repeats the partitions of the earlier ones.
+            self._leave_uncovered(
+                {key: reason for key, reason in response.uncovered.items() if key not in self.uncovered}
+            )
         return responses
 
     def _leave_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
         """Leave partitions uncovered. Raises AttemptError if the point needs one of them."""
-        if reasons:
-            self.uncovered = {**reasons, **self.uncovered}  # a partition keeps its first reason
+        if not reasons:
+            return
+        self.uncovered = {**reasons, **self.uncovered}  # a partition keeps its first reason
         internal = {key: reason for key, reason in reasons.items() if self._is_internal(key)}
         if internal:
             raise AttemptError(self.describe(internal)[0])
@@ -312,10 +322,19 @@ class Attempt:
         topic_id, _ = key
         return topic_id in self.topics and self.topics[topic_id].name in INTERNAL_TOPICS
 
+    def needs_topic(self, topic_id: UUID) -> bool:
+        """Return whether a topic belongs to the point and still exists.
+
+        A topic that is deleted during the uploads stays in `topics`, so that a restore reports the deletion. Its brokers
+        report a change of leader, which must not postpone the point.
+        """
+        is_deleted = topic_id in self._view.hidden_topics or topic_id in self._view.purged_ids
+        return topic_id in self.topics and not is_deleted
+
     def describe(self, reasons: Mapping[PartitionId, str]) -> list[str]:
         """Return one text for each reason, with its partitions. Deleted topics and those that opted out are left out."""
         names: dict[str, list[tuple[str, int]]] = {}
         for (topic_id, index), reason in reasons.items():
-            if topic_id in self.topics and reason != OPTED_OUT:
+            if reason != OPTED_OUT and self.needs_topic(topic_id):
                 names.setdefault(reason, []).append((self.topics[topic_id].name, index))
         return [describe(reason, partitions) for reason, partitions in names.items()]

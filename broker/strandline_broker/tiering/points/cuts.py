@@ -105,11 +105,14 @@ class PartitionCuts:
             else:
                 self._cuts[key] = _cut_of(archiver.partition)
 
-    async def upload(self, interval_s: float, *, is_paced: bool) -> None:
-        """Return when every partition is covered or uncovered. Unless `is_paced`, all logs roll at once."""
+    async def upload(self, interval_s: float, *, is_paced: bool, is_retry: bool = False) -> None:
+        """Return when every partition is covered or uncovered. Unless `is_paced`, all logs roll at once.
+
+        A retry rolls at `ROLLS_PER_S` even if it has few logs, so that it can finish before the next change of leader.
+        """
         began = self._clock.monotonic()
         if is_paced:
-            self._queue_rolls(interval_s)
+            self._queue_rolls(interval_s, 0.0 if is_retry else ROLLING_PERIOD_S)
         while self._frozen:
             yield_at = self._clock.monotonic() + _YIELD_AFTER_S
             for key, archiver in list(self._frozen.items()):
@@ -145,7 +148,7 @@ class PartitionCuts:
         now = self._clock.monotonic()
         return any(now > deadline for deadline in self._deletion_deadlines.values())
 
-    def _queue_rolls(self, interval_s: float) -> None:
+    def _queue_rolls(self, interval_s: float, wanted_period_s: float) -> None:
         """Give a turn to each log that must roll.
 
         Every point uses the same order. Otherwise a log could reach its upload deadline between two points, and would
@@ -156,7 +159,7 @@ class PartitionCuts:
             for key, archiver in self._frozen.items()
             if archiver.partition.log.active.base_offset < self._cuts[key].end_offset
         )
-        period_s = min(max(ROLLING_PERIOD_S, len(keys) / ROLLS_PER_S), interval_s * ROLLING_SHARE)
+        period_s = min(max(wanted_period_s, len(keys) / ROLLS_PER_S), interval_s * ROLLING_SHARE)
         gap_s = gap_within(period_s, len(keys))
         self._awaiting_turn.update(keys)
         for key in keys:

@@ -68,12 +68,14 @@ _ORDER = tuple(Step)
 class _Attempt:
     """The state of one attempt on this broker."""
 
-    def __init__(self, request: Request, partitions: PartitionCuts) -> None:
+    def __init__(self, request: Request, partitions: PartitionCuts, *, is_retry: bool) -> None:
         self.name = request.name
         self.previous = request.stored
         """The highest stored point."""
         self.interval_s = request.interval_ms / 1000
         self.is_paced = request.is_paced
+        self.is_retry = is_retry
+        """Whether the previous attempt may have failed, because this broker's last attempt is not the stored point."""
         self.step = Step.PREPARE
         """The last step that began."""
         self.partitions = partitions
@@ -115,8 +117,9 @@ class Participant:
         """Run the requested step, and return its outcome. A step that is out of order gets an error and does not run."""
         if request.step is Step.PREPARE and request.name > self._newest_prepared:
             self.end_attempt()
+            is_retry = request.stored != self._newest_prepared
             self._newest_prepared = request.name
-            self._attempt = _Attempt(request, PartitionCuts(self._tiering, self._clock))
+            self._attempt = _Attempt(request, PartitionCuts(self._tiering, self._clock), is_retry=is_retry)
         elif not self._is_next_step(request):
             # Abandon is never the next step, so it is handled here. The writer ignores the response to it.
             if request.step is Step.ABANDON and request.name == self._newest_prepared:
@@ -253,7 +256,11 @@ class Participant:
         if attempt is not self._attempt:
             raise AttemptError("it has ended the attempt")
         if not attempt.storing.done():
-            return Response(is_pending=True, blocks_deletion=attempt.partitions.blocks_deletion())
+            # If the point needs an uncovered partition, the writer ends the attempt before more logs roll in vain.
+            partitions = attempt.partitions
+            return Response(
+                partitions.uncovered, is_pending=True, blocks_deletion=partitions.blocks_deletion()
+            )
         self.end_attempt()
         return Response(attempt.partitions.uncovered, error=attempt.storing.result())
 
@@ -264,7 +271,9 @@ class Participant:
             name = OffsetsName(attempt.slots[key].epoch, attempt.name.sequence)
             encoded = await capture.encode(name, self._clock.now_ms())
             snapshots[key] = encoded.parts
-        await attempt.partitions.upload(attempt.interval_s, is_paced=attempt.is_paced)
+        await attempt.partitions.upload(
+            attempt.interval_s, is_paced=attempt.is_paced, is_retry=attempt.is_retry
+        )
         key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
         part = encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots)
         try:

@@ -18,6 +18,9 @@ protection stays on.
 An attempt that would miss a partition that the previous point covers is a *setback*. The cause may be brief, such as a
 change of leader, so the writer keeps the previous point and retries. After `MAX_SETBACKS`, it accepts the smaller point.
 
+A flush needs a point of its own. While a flush waits, the writer abandons an attempt that spreads its rolls over time, and
+retries sooner after a setback.
+
 A DeleteRecords request waits for an attempt, which in turn may wait for an open transaction. The writer then abandons the
 attempt, but only once for each point, because applications such as Kafka Streams delete records periodically. That is not
 a setback, so a deletion never costs the point a partition. See design section 7.8.
@@ -28,6 +31,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.problems import Tier
@@ -98,6 +102,8 @@ MAX_SETBACKS = 2
 RETRY_SHARE = 0.1
 """The longest pause before a failed attempt is repeated, as a share of the interval."""
 LONGEST_RETRY_S = 30.0
+FLUSH_RETRY_S = 3.0
+"""The pause after a setback while a flush waits. `MAX_SETBACKS` such pauses end before the flush counts as blocked."""
 REPORT_AFTER_FAILURES = 3
 """After this many failed attempts since the last point, the problem is published in the annotation."""
 _PAUSE_AFTER_WITHDRAWAL_S = 1.0
@@ -105,6 +111,10 @@ _BEFORE_FIRST_POINT = PointName(0, 0)
 _NO_POINT: dict[str, Any] = {"name": (), "taken_at_ms": 0, "uncovered_count": 0, "uncovered": ()}
 """The fields of `PointState` while no point is announced."""
 _FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
+
+
+class _FlushWaitsError(AttemptError):
+    """A paced attempt was abandoned, so that the attempt for a flush can begin."""
 
 
 class PointWriter:
@@ -143,7 +153,7 @@ class PointWriter:
         self._setbacks = 0
         # Whether an attempt since the last point was abandoned for a DeleteRecords request.
         self._has_yielded_to_deletion = False
-        # Why the last attempts produced no point, or an empty string.
+        # Why the last attempts produced no point. It is empty once a later attempt is uploading.
         self._problem = ""
         # Why the last point was unusable, until a new one replaces it.
         self._damage = ""
@@ -206,10 +216,21 @@ class PointWriter:
         if self._flush_id != flush_id:
             self._flush_id = flush_id
             self._flush_sequence = self._sequence + 1
+            self._problem = ""
             self.request()
-        if self._stored_sequence >= self._flush_sequence or not self._has_work():
+        if not self._is_flush_waiting or not self._has_work():
             return None
         return self._problem
+
+    @property
+    def _is_flush_waiting(self) -> bool:
+        return self._stored_sequence < self._flush_sequence
+
+    def _on_uploading(self, *, is_paced: bool) -> None:
+        """Note that the attempt makes progress. Raises _FlushWaitsError if its pace would delay a flush."""
+        self._problem = ""
+        if is_paced and self._is_flush_waiting:
+            raise _FlushWaitsError
 
     def _has_work(self) -> bool:
         """Whether this broker is the writer, and must either take points or withdraw the last one."""
@@ -264,6 +285,8 @@ class PointWriter:
                 await self._take_point(epoch, interval_ms)
             else:
                 await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
+        except _FlushWaitsError:
+            return 0.0
         except BlockedDeletionError as error:
             logger.info("the restore point is postponed, because %s", error)
             self._has_yielded_to_deletion = True
@@ -274,7 +297,7 @@ class PointWriter:
             )
             self._setbacks += 1
             self._problem = str(error)
-            return longest_retry_s
+            return min(longest_retry_s, FLUSH_RETRY_S) if self._is_flush_waiting else longest_retry_s
         except _FAILURES as error:
             with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
                 await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
@@ -301,7 +324,7 @@ class PointWriter:
             await self._withdraw(epoch, f"{POINTS_FAILED}: {problem}")
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
-        """Run the steps in the module's docstring. Raises CoverageError, BlockedDeletionError or one of `_FAILURES`."""
+        """Run the steps in the module's docstring. Raises one of `_FAILURES`, which include every AttemptError."""
         name = self._next_name(epoch)
         previous = await self._load_previous(name)
         points = points_of(self._view.state)
@@ -311,6 +334,7 @@ class PointWriter:
         await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
         must_keep_coverage = self._setbacks < MAX_SETBACKS or self._is_terminating
         taken_at_ms = self._clock.now_ms()
+        is_paced = not self._is_flush_waiting
         with contextlib.closing(self._open_links()) as links:
             attempt = Attempt(
                 name,
@@ -320,13 +344,13 @@ class PointWriter:
                 known_topics={**self._vanished, **previous.topics},
                 may_omit=previous.uncovered if must_keep_coverage else None,
                 yields_to_deletion=not self._has_yielded_to_deletion,
+                on_uploading=partial(self._on_uploading, is_paced=is_paced),
             )
             # The attempt has just captured the leader epochs from the view, and verifies them after the cut. If this
             # broker is the writer in that same view, the verification also proves that it was not deposed.
             if epoch != self._epoch():
                 raise AttemptError("another broker takes the points now")
-            is_flush_waiting = self._stored_sequence < self._flush_sequence
-            await attempt.run(interval_ms, is_paced=not is_flush_waiting)
+            await attempt.run(interval_ms, is_paced=is_paced)
         expires_at_ms = taken_at_ms + lifetime_ms(interval_ms)
         await self._put(
             Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
@@ -336,7 +360,7 @@ class PointWriter:
         uncovered = attempt.describe(attempt.uncovered)
         # The user has chosen to opt out or to mirror, and both last, so those partitions must not fire an alert.
         uncovered_count = sum(
-            reason not in (OPTED_OUT, FOLLOWING) and topic_id in attempt.topics
+            reason not in (OPTED_OUT, FOLLOWING) and attempt.needs_topic(topic_id)
             for (topic_id, _), reason in attempt.uncovered.items()
         )
         await self._annotate(
