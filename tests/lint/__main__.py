@@ -17,6 +17,7 @@ RULES = (
     source_rules.tls_contexts,
     source_rules.repeated_requests,
     source_rules.admin_calls_in_commands,
+    source_rules.shared_exception_names,
     source_rules.unused_modules,
     source_rules.import_cycles,
     tier_rules.imported_test_modules,

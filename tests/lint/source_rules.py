@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import ast
 import graphlib
 import re
 from collections.abc import Iterator
 
 from tests.lint.repository import PACKAGES, Finding, Repository
+
+from strandline_broker.compiled.build import HOT_MODULES
 
 # Words that mark unfinished work, and terms that this field has replaced.
 _BANNED_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|NotImplementedError|master|slave|whitelist|blacklist)\b")
@@ -26,6 +29,7 @@ _SENT_API = re.compile(r"\.send\w*\(\s*(?:\w+,\s*)?(ApiKey\.\w+)")
 _LIBRDKAFKA_ADMIN_CALL = re.compile(
     r"\brequest_timeout=|\badmin(?:\(\))?\.(?:list|describe|create|delete|alter|incremental|elect)_\w+\("
 )
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _FILES_THAT_LIST_BANNED_WORDS = ("tests/lint/source_rules.py", "tests/unit/repository/test_lint.py")
 
 
@@ -97,6 +101,39 @@ def admin_calls_in_commands(repository: Repository) -> Iterator[Finding]:
                 yield Finding(
                     file.path, file.line_at(match.start()), "move this call of librdkafka to client/"
                 )
+
+
+def shared_exception_names(repository: Repository) -> Iterator[Finding]:
+    """mypyc gives the name in `except ... as` the type of its first clause, so another type can raise TypeError."""
+    hot_paths = {f"broker/{module.replace('.', '/')}.py" for module in HOT_MODULES}
+    for file in repository.sources:
+        if file.path not in hot_paths:
+            continue
+        for function in file.statements:
+            if isinstance(function, _FUNCTIONS):
+                yield from _retyped_exception_names(file.path, function)
+
+
+def _retyped_exception_names(path: str, function: ast.AST) -> Iterator[Finding]:
+    first_types: dict[str, str] = {}
+    for clause in _except_clauses(function):
+        if clause.name is None or clause.type is None:
+            continue
+        caught_type = ast.unparse(clause.type)
+        first_type = first_types.setdefault(clause.name, caught_type)
+        if caught_type != first_type:
+            yield Finding(
+                path, clause.lineno, f"mypyc types `{clause.name}` as {first_type}; use another name"
+            )
+
+
+def _except_clauses(parent: ast.AST) -> Iterator[ast.ExceptHandler]:
+    """Yield the clauses in the order of the source, without those of nested functions."""
+    for node in ast.iter_child_nodes(parent):
+        if isinstance(node, ast.ExceptHandler):
+            yield node
+        if not isinstance(node, _FUNCTIONS):
+            yield from _except_clauses(node)
 
 
 def unused_modules(repository: Repository) -> Iterator[Finding]:

@@ -64,10 +64,10 @@ def attempt(job: Callable[[], object], attempts: int = ATTEMPTS) -> OSError | No
             if retries_left == 0 or not is_out_of_descriptors(error):
                 return error
             time.sleep(_ATTEMPT_INTERVAL_S)
-        except Exception as error:
+        except Exception as unexpected_error:
             # The event loop must get a result, or it would wait forever.
             logger.exception("unexpected error in a disk job")
-            return OSError(f"{error!r}")
+            return OSError(f"{unexpected_error!r}")
         else:
             break
     return None

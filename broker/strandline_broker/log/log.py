@@ -840,9 +840,9 @@ class Log:
                 active.append(staged, self._staged_bytes)
         except OSError as error:
             self._undo(error)
-        except CorruptBatch as error:
+        except CorruptBatch as corruption:
             self.report_damage(active.base_offset)
-            self._undo(DiskError(errno.EBADMSG, str(error)))
+            self._undo(DiskError(errno.EBADMSG, str(corruption)))
         if self._token is not None and self._unsynced_bytes <= MAX_ENTRY_BYTES:
             self._token.copy(staged, self._staged_bytes)
         self._staged_bytes = 0
@@ -1235,8 +1235,8 @@ class Log:
             file = segment.file_to_send if to_send else None
             segment.require_cached(start, length)
             return FileRange(file or segment.file, start, length)
-        except CorruptBatch as error:
-            raise self._corrupt(error) from error
+        except CorruptBatch as corruption:
+            raise self._corrupt(corruption) from corruption
         except OSError as error:
             if to_send and is_out_of_descriptors(error):
                 return None

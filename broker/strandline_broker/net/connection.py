@@ -510,8 +510,8 @@ class Connection:
             buffer = self._hub.receive_buffer.whole
             try:
                 received = self._stream.recv_into(buffer)
-            except OSError as error:
-                self._on_receive_error(error)
+            except OSError as receive_error:
+                self._on_receive_error(receive_error)
                 return
             # Most reads return exactly one frame: a length prefix of 4 bytes, and then at least the 2 bytes of an API key.
             size = received - 4
@@ -884,8 +884,8 @@ class Connection:
             sent = stream.send((response,))
         except BlockingIOError:
             return False
-        except OSError as error:
-            self._tear_down(CloseReason.BROKEN, str(error))
+        except OSError as send_error:
+            self._tear_down(CloseReason.BROKEN, str(send_error))
             return True
         except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
@@ -978,8 +978,8 @@ class Connection:
             except OSError as error:
                 self._tear_down(CloseReason.BROKEN, str(error))
                 return True
-            except BrokenRangeError as error:
-                self._tear_down(CloseReason.SEND_FAILED, str(error))
+            except BrokenRangeError as range_error:
+                self._tear_down(CloseReason.SEND_FAILED, str(range_error))
                 return True
             sent = size_before - outbox.size
             if sent:

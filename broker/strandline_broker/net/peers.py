@@ -559,12 +559,12 @@ class SocketPeerConnection(PeerConnection):
     def _on_readable(self) -> None:
         try:
             self._receive()
-        except PeerCompressionError as compression_error:  # mypyc gives a name the type of its first clause
+        except PeerCompressionError as compression_error:
             self._fail(str(compression_error), in_decompression=True)
-        except DecodeError as error:
-            self._fail(str(error))
-        except OSError as error:
-            self._fail(_receive_failure(error))
+        except DecodeError as decode_error:
+            self._fail(str(decode_error))
+        except OSError as receive_error:
+            self._fail(_receive_failure(receive_error))
         except Exception as error:  # noqa: BLE001 - only this connection fails
             self._fail_unexpectedly(error)
 

@@ -69,6 +69,22 @@ def test_admin_calls_in_commands(check):
     assert check(source_rules.admin_calls_in_commands, files) == [f"{paths[0]}:2"]
 
 
+def test_shared_exception_names(check):
+    text = """async def read():
+    try: pass
+    except PeerError as error: pass
+    except OSError as os_error: pass
+    def nested():
+        try: pass
+        except OSError as error: pass
+    try: pass
+    except PeerError as error: pass
+    except (PeerError, OSError) as error: pass
+"""
+    files = dict.fromkeys((f"{PACKAGE}/net/peers.py", f"{PACKAGE}/not_compiled.py"), text)
+    assert check(source_rules.shared_exception_names, files) == [f"{PACKAGE}/net/peers.py:10"]
+
+
 def test_unused_modules(check):
     files = {
         f"{PACKAGE}/__init__.py": "from strandline_broker import imported\nLAZY = 'named'\n",
