@@ -98,6 +98,8 @@ BLOCKED_FLUSH_INTERVAL_S = 3.0
 COLLECT_RETRY_S = 30.0
 """The pause before a failed deletion of older records is repeated."""
 _PROBLEM_KEY = "cluster record"
+_READ_PROBLEM_KEY = "access state"
+_REPORT_AFTER = Lasting(attempts=5)
 _CREDENTIALS = "/credentials"
 """Stands for the Secret of the credentials among the names of AccessRules objects, which contain no slash."""
 _UNFINISHED = (FlushPhase.UPLOADING, FlushPhase.VERIFYING)
@@ -169,19 +171,37 @@ class ClusterRecorder:
                     await self.record()
                 except (ObjectStoreError, StoreError, UnsupportedVersion) as error:
                     self.failures += 1
-                    logger.warning("cannot write the cluster record to the bucket, retrying: %s", error)
-                    cause = f"the cluster record, which holds the access state, cannot be written: {error}"
-                    self._problems.failing(
-                        Kind.UPLOADS_FAILING, cause, after=Lasting(attempts=5), key=_PROBLEM_KEY
-                    )
+                    if isinstance(error, StoreError):
+                        self._report_failed_read(error)
+                    else:
+                        self._report_failed_write(error)
                     await asyncio.sleep(self._backoff.next_s())
                     continue
                 self._problems.clear(Kind.UPLOADS_FAILING, key=_PROBLEM_KEY)
+                self._problems.clear(Kind.UPLOADS_FAILING, key=_READ_PROBLEM_KEY)
                 self._backoff.reset()
                 await wait_for_event(self._changed, self._seconds_until_due())
                 await asyncio.sleep(SETTLE_S)
         finally:
             stop_listening()
+
+    def _report_failed_write(self, error: Exception) -> None:
+        logger.warning("cannot write the cluster record to the bucket, retrying: %s", error)
+        cause = f"the cluster record, which holds the access state, cannot be written: {error}"
+        self._problems.failing(Kind.UPLOADS_FAILING, cause, after=_REPORT_AFTER, key=_PROBLEM_KEY)
+
+    def _report_failed_read(self, error: StoreError) -> None:
+        """Report an error of the cluster store, unless the whole store is unavailable, which has its own alerts."""
+        cause = f"the access state for the bucket's cluster record cannot be read: {error}"
+        logger.warning("%s; retrying", cause)
+        # A view that does not even show this broker's own renewals has lost the store without noticing.
+        if self._view.fresh_since is None or self._config.broker_id in self._view.stale_brokers():
+            self._problems.clear(Kind.UPLOADS_FAILING, key=_READ_PROBLEM_KEY)
+            return
+        next_step = "Check the API server, the CRDs and the brokers' Role; the bucket is not the cause."
+        self._problems.failing(
+            Kind.UPLOADS_FAILING, cause, after=_REPORT_AFTER, key=_READ_PROBLEM_KEY, next_step=next_step
+        )
 
     def _seconds_until_due(self) -> float | None:
         """Return the time until the next work that no change of the view announces, or None if there is no such work."""
