@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 CHECK_INTERVAL_S: Final = 10.0
+_RACK_WAIT_S: Final = 120.0
+"""How long a new pod may lack its rack, which passes through the operator and the kubelet. A drain may restart the
+operator together with the broker."""
 
 
 class RackWatch:
@@ -29,9 +32,12 @@ class RackWatch:
         broker_racks = {lease.rack for lease in leases.values() if lease.rack}
         unknown_racks = sorted(self._subnet_racks - broker_racks)
         awaits_new_broker = cluster is not None and len(leases) < cluster.replicas
+        awaits_rack = any(
+            lease.address and not lease.rack and lease.held_for_s < _RACK_WAIT_S for lease in leases.values()
+        )
         if not unknown_racks:
             self._problems.clear(Kind.UNKNOWN_RACK)
-        elif not awaits_new_broker:
+        elif not awaits_new_broker and not awaits_rack:
             actual = f"are in {first_names(sorted(broker_racks))}" if broker_racks else "have no racks"
             cause = f"rack_subnets names {first_names(unknown_racks)}, but the brokers {actual}"
             self._problems.report(Kind.UNKNOWN_RACK, cause)

@@ -93,6 +93,21 @@ def test_a_rack_from_the_operator_applies_to_open_connections(tmp_path):
     run(scenario())
 
 
+def test_a_new_pod_is_given_time_to_receive_its_rack(tmp_path, monkeypatch):
+    monkeypatch.setattr("strandline_broker.server.rack_watch._RACK_WAIT_S", 2.5 * CHECK_INTERVAL_S)
+
+    async def scenario():
+        async with trio(tmp_path, RACKS, rack_subnets=SUBNETS) as three:
+            await three.stop(1)
+            await three.start(1, rack="", pod_address="10.0.1.9")
+            await asyncio.sleep(2 * CHECK_INTERVAL_S)
+            assert list(three.brokers[0].problems) == []
+            await asyncio.sleep(2 * CHECK_INTERVAL_S)
+            assert [problem.kind for problem in three.brokers[0].problems] == [Kind.UNKNOWN_RACK]
+
+    run(scenario())
+
+
 @pytest.mark.parametrize(
     ("racks", "causes"),
     [
