@@ -133,7 +133,8 @@ def test_queries_name_metrics_and_labels_that_exist(tmp_path: Path, monkeypatch:
         for rule in rules():
             # What a text shows of an alert must be left by its query.
             shown = set(re.findall(r"\$labels\.(\w+)", " ".join(rule["annotations"].values())))
-            for metric, asked in uses(rule["expr"]):
+            selection, _, _ = rule["expr"].partition(" unless ")  # An exception contributes no labels.
+            for metric, asked in uses(selection):
                 left = asked if " by " in rule["expr"] else labels[metric] | SCRAPED
                 assert shown <= left, rule["alert"]
 

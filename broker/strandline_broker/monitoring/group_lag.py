@@ -20,6 +20,9 @@ later, and a long aborted transaction is skipped over several rounds. Lag is com
 
 A share group's start offsets take the place of committed offsets. Its lag in a partition is the smaller of two upper
 limits: the count, which includes acknowledged records, and the number of unfinished offsets, which includes markers.
+
+A busy group has a large lag between two commits, even if it keeps up. Only the records that already existed in a round at
+least `OVERDUE_AFTER_S` earlier are *overdue*. Until there is such a round, the whole lag counts as overdue.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ logger = logging.getLogger(__name__)
 
 CACHE_TTL_S: Final = 5.0
 """How long the result is cached. Computing it takes about a second per million committed offsets."""
+OVERDUE_AFTER_S: Final = 60.0
 MAX_LAGS: Final = 10_000
 """Maximum number of (group, topic) pairs reported. The largest lags are kept."""
 REQUEST_TIMEOUT_S: Final = 2.0
@@ -91,6 +95,13 @@ class _Counted(NamedTuple):
         return cls(start=position.offset, records=0, end=position.offset, round=0)
 
 
+class _LagParts(NamedTuple):
+    """A lag in records, and its part that is not overdue."""
+
+    total: int
+    recent: int
+
+
 class GroupLag(NamedTuple):
     """A group's lag on a topic in records, summed over the partitions with a committed offset or a join offset."""
 
@@ -113,6 +124,15 @@ class Lags(NamedTuple):
     """Group, topic and number of the deleted records that share groups have passed in this broker's partitions."""
     backlogs: Mapping[tuple[str, str], int | None] = {}
     """By group and topic, the existing offsets before the join offsets, which the group may or may not intend to read."""
+    recent_lags: Mapping[tuple[str, str], int] = {}
+    """By group and topic, the part of the lag that is known not to be overdue, if there is any."""
+
+    def overdue_records(self) -> dict[tuple[str, ...], int]:
+        """Return an upper limit for the overdue records of each reported pair of group and topic."""
+        return {
+            (row.group, row.topic): row.lag - self.recent_lags.get((row.group, row.topic), 0)
+            for row in self.shown
+        }
 
     def initial_backlogs(self) -> dict[tuple[str, ...], int]:
         """Return the backlog of each reported pair of group and topic. Unknown backlogs are omitted."""
@@ -141,6 +161,10 @@ class GroupLags:
         self._round = 0
         """The number of the current round. Counts are marked with it, so that the oldest can be repeated first."""
         self._shares = ShareProgress(broker)
+        # The ends in two earlier rounds, by topic id and partition. Records before the older ends are overdue.
+        self._older_ends: dict[tuple[UUID, int], int] = {}
+        self._newer_ends: dict[tuple[UUID, int], int] = {}
+        self._ends_noted_at = float("-inf")
 
     async def compute(self) -> Lags:
         """Compute the current lags. A pair is omitted if the end offset of any of its partitions is unknown."""
@@ -148,18 +172,38 @@ class GroupLags:
         losses, _ = await asyncio.gather(
             topic_losses(self._broker, list(self._shares.by_topic())), self._query_leaders()
         )
+        await self._note_ends()
         lags: list[GroupLag] = []
+        recent_lags: dict[tuple[str, str], int] = {}
         pacer = Pacer(_ITEMS_PER_STEP)
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
                 lost, skipped = losses.lost_in(group, topic), losses.skipped_in(group, topic)
-                lags.append(GroupLag(group, topic, lag, group_type, lost, skipped))
+                lags.append(GroupLag(group, topic, lag.total, group_type, lost, skipped))
+                if lag.recent:
+                    recent_lags[group, topic] = lag.recent
             await pacer.advance(len(offsets))
         # Use a thread, because there may be a hundred thousand pairs.
         shown = await compute(largest, lags, MAX_LAGS)
         share_losses = tuple(passed_by_share_groups(self._broker)[:MAX_LAGS])
-        return Lags(shown, len(lags) - len(shown), share_losses, await self._backlogs())
+        return Lags(shown, len(lags) - len(shown), share_losses, await self._backlogs(), recent_lags)
+
+    async def _note_ends(self) -> None:
+        """Remember the ends of all consumed partitions, at most once in `OVERDUE_AFTER_S`."""
+        now = asyncio.get_running_loop().time()
+        if now < self._ends_noted_at + OVERDUE_AFTER_S:
+            return
+        ends: dict[tuple[UUID, int], int] = {}
+        pacer = Pacer(_ITEMS_PER_STEP)
+        for progress in self._committed():
+            topic = self._broker.view.topic_by_name(progress.topic)
+            if topic is not None:
+                for index in progress.offsets:
+                    ends[topic.topic_id, index] = self._end(progress.topic, index)
+            await pacer.advance(len(progress.offsets))
+        self._older_ends, self._newer_ends = self._newer_ends, ends
+        self._ends_noted_at = now
 
     async def _query_leaders(self) -> None:
         await asyncio.gather(self._fetch_remote_ends(), self._fetch_log_starts())
@@ -219,12 +263,12 @@ class GroupLags:
             if not is_caught_up:
                 yield _Position(topic, view.topic_id, index, start), end
 
-    def _lag(self, topic: str, offsets: Mapping[int, int], completed: Mapping[int, int]) -> int | None:
+    def _lag(self, topic: str, offsets: Mapping[int, int], completed: Mapping[int, int]) -> _LagParts | None:
         """Return a group's lag in a topic, or None if the end of a partition is unknown.
 
         `completed` has the number of offsets after a share group's start offset that are finished, by partition.
         """
-        lag = 0
+        lag = recent = 0
         for position, end in self._lagging_positions(topic, offsets):
             if end < 0:
                 return None
@@ -239,7 +283,11 @@ class GroupLags:
                 unfinished_offsets = max(0, end - offsets[position.partition] - completed_offsets)
                 records = min(records, unfinished_offsets)
             lag += records
-        return lag
+            older_end = self._older_ends.get((position.topic_id, position.partition), -1)
+            if older_end >= 0:
+                overdue_offsets = max(0, older_end - position.offset)
+                recent += max(0, records - overdue_offsets)
+        return _LagParts(lag, recent)
 
     async def _count(self) -> None:
         """Have the leaders count the records after the committed offsets that are due."""

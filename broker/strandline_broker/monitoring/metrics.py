@@ -162,6 +162,14 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.bucket_watch.is_usable if broker.bucket_watch is not None else None,
     ),
     _Row(
+        "strandline_tier_upload_deadline_seconds",
+        _GAUGE,
+        "The setting tiering_max_unuploaded_age_ms. Absent without a bucket.",
+        lambda broker: (
+            broker.config.tiering_max_unuploaded_age_ms / 1000 if broker.bucket_watch is not None else None
+        ),
+    ),
+    _Row(
         "strandline_problems",
         _GAUGE,
         "Open problems of this broker. The topic is empty if a problem concerns the whole broker.",
@@ -1126,6 +1134,13 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
         _GAUGE,
         "Records of a topic that a consumer group or share group has yet to process, without markers and aborted records.",
         lambda lags: {(row.group, row.topic): row.lag for row in lags.shown},
+        ("group", "topic"),
+    ),
+    _Row(
+        "strandline_group_overdue_records",
+        _GAUGE,
+        "The part of a group's lag that already existed one to two minutes ago. It includes records of unknown age.",
+        lambda lags: lags.overdue_records(),
         ("group", "topic"),
     ),
     _Row(

@@ -16,9 +16,13 @@ groups:
           summary: "No broker of Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} is running"
           description: "Clients cannot produce or consume. The Cluster's conditions give the reason."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokers-are-down
-      # Does not depend on the operator. The second operand selects the targets that are brokers.
+      # Does not depend on the operator. A target is a broker if its address, or else its pod, has had a broker's metrics.
+      # A replaced pod has a new address, at which it may never have been scraped.
       - alert: StrandlineBrokerDown
-        expr: up == 0 and on (job, instance) last_over_time(strandline_broker_storage_writable[1d])
+        expr: >-
+          up == 0 and on (job, instance) last_over_time(strandline_broker_storage_writable[1d])
+          or up{pod!=""} == 0 and on (job, namespace, pod) last_over_time(strandline_broker_storage_writable[1d])
+          unless on (job, namespace, pod) strandline_broker_storage_writable
         for: 5m
         labels:
           severity: warning
@@ -274,8 +278,9 @@ groups:
           description: "status.problems of the Cluster has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#replicadamaged
       # Fires for an hour after a loss. Unlike increase(), it also sees a loss before the first scrape.
+      # last_over_time() bridges failed scrapes, after which an old loss would look new.
       - alert: StrandlineRecordsUnrecoverable
-        expr: strandline_losses_total > 0 unless strandline_losses_total == strandline_losses_total offset 1h
+        expr: strandline_losses_total > 0 unless strandline_losses_total == last_over_time(strandline_losses_total[30m] offset 1h)
         for: 1m
         labels:
           severity: critical
@@ -473,13 +478,16 @@ groups:
           description: "A partition does not accept their markers. Their producers cannot start new transactions."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#transactionsstuck
       - alert: StrandlineUploadsLate
-        expr: max by (namespace, topic) (strandline_tier_unprotected_age_seconds) > 1200
+        expr: >-
+          max by (namespace, topic) (strandline_tier_unprotected_age_seconds) > 1200
+          unless max by (namespace, topic) (strandline_tier_unprotected_age_seconds)
+          <= on (namespace) group_left () 2 * min by (namespace) (strandline_tier_upload_deadline_seconds)
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Records of {{ $labels.topic }} reach the bucket late"
-          description: "The oldest have waited for {{ $value | humanizeDuration }}. The limit is twice the default of tiering_max_unuploaded_age_ms."
+          description: "The oldest have waited for {{ $value | humanizeDuration }}. The limit is twice tiering_max_unuploaded_age_ms, and at least 20 minutes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#tieringprotected-is-false
       - alert: StrandlineRestorePointOld
         expr: max by (namespace) (strandline_restore_point_age_seconds > 2 * strandline_restore_point_interval_seconds)
@@ -499,10 +507,12 @@ groups:
           summary: "Restore points do not cover {{ $value }} partitions"
           description: "A restore may split transactions there. status.restorePoint of the Cluster names the partitions and the causes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-restore-point-is-old-or-incomplete
+      # A busy group that keeps up has a large lag between its commits, but no overdue records.
       - alert: StrandlineGroupFallsBehind
         expr: >-
           max by (namespace, group, topic) (strandline_group_lag_records) > 1000
           and max by (namespace, group, topic) (deriv(strandline_group_lag_records[30m])) >= 0
+          unless max by (namespace, group, topic) (strandline_group_overdue_records) <= 1000
         for: 30m
         labels:
           severity: warning
@@ -529,11 +539,12 @@ groups:
           description: "About {{ $value | humanize }} records were not acknowledged in time in 10 minutes, so their jobs run again."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
       # The count moves between brokers with its group, and may be above zero in its first sample. increase() handles neither.
+      # The inner last_over_time() keeps a failed scrape of one broker from lowering the earlier sum.
       - alert: StrandlineGroupLostRecords
         expr: >-
           sum by (namespace, group, topic) (strandline_group_lost_records) > 0
           unless sum by (namespace, group, topic) (strandline_group_lost_records)
-          <= last_over_time((sum by (namespace, group, topic) (strandline_group_lost_records))[1h:5m] offset 30m)
+          <= last_over_time((sum by (namespace, group, topic) (last_over_time(strandline_group_lost_records[5m])))[1h:5m] offset 30m)
         for: 1m
         labels:
           severity: critical

@@ -13,7 +13,7 @@ from tests.harness.trio import TOPIC
 
 from strandline_broker import problems
 from strandline_broker.coordinator.activity_report import decode_obstacles, decode_report
-from strandline_broker.monitoring.group_lag import GroupLags
+from strandline_broker.monitoring.group_lag import OVERDUE_AFTER_S, GroupLags
 from strandline_broker.monitoring.group_losses import expired_in_share_groups
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
@@ -73,6 +73,28 @@ def test_lag_counts_from_the_first_assignment_until_the_first_commit(play):
         assert await committed(await shop.connect()) == {}
         await shop.commit(5)
         assert await metrics(shop) == (195, 0)
+
+    play(scenario)
+
+
+def test_only_the_lag_from_before_the_last_minute_is_overdue(play):
+    async def scenario(shop):
+        lags = GroupLags(await coordinator(shop.three))
+
+        async def lag_and_overdue():
+            result = await lags.compute()
+            return result.shown[0].lag, result.overdue_records()["g", TOPIC]
+
+        await shop.commit(45)
+        assert await lag_and_overdue() == (15, 15), "the age is unknown"
+        await asyncio.sleep(OVERDUE_AFTER_S - 1)
+        await shop.append(lambda partition: write(partition, [b"x"] * 10))
+        await asyncio.sleep(2)
+        assert await lag_and_overdue() == (45, 15)
+        await shop.commit(52)
+        assert await lag_and_overdue() == (24, 0)
+        await asyncio.sleep(OVERDUE_AFTER_S + 1)
+        assert await lag_and_overdue() == (24, 24)
 
     play(scenario)
 
