@@ -33,8 +33,10 @@ _WITH_OWN_INSTALLATION = (
     "test_maintenance.py",
     "test_openshift.py",
     "test_production_upgrade.py",
+    "test_soak.py",
     "test_upgrade.py",
 )
+collect_ignore = [] if os.environ.get("E2E_SOAK_MINUTES") else ["test_soak.py"]
 
 
 def pytest_configure(config: pytest.Config) -> None:

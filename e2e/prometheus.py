@@ -61,12 +61,14 @@ class Prometheus:
 
 
 @contextlib.contextmanager
-def monitoring(kube: Kube, namespaces: tuple[str, ...], directory: Path) -> Iterator[Prometheus]:
+def monitoring(
+    kube: Kube, namespaces: tuple[str, ...], directory: Path, interval_s: int = INTERVAL_S
+) -> Iterator[Prometheus]:
     """Run Prometheus for the operators and brokers in these namespaces."""
     targets, config = directory / "targets.json", directory / "prometheus.yaml"
-    discovery = {"files": [targets.name], "refresh_interval": f"{INTERVAL_S}s"}
+    discovery = {"files": [targets.name], "refresh_interval": f"{interval_s}s"}
     settings = {
-        "global": dict.fromkeys(("scrape_interval", "evaluation_interval"), f"{INTERVAL_S}s"),
+        "global": dict.fromkeys(("scrape_interval", "evaluation_interval"), f"{interval_s}s"),
         "rule_files": [str(CHART / "files" / "alerts.yaml")],
         "scrape_configs": [{"job_name": "pods", "file_sd_configs": [discovery]}],
     }
@@ -74,7 +76,7 @@ def monitoring(kube: Kube, namespaces: tuple[str, ...], directory: Path) -> Iter
     prometheus, stop = Prometheus(f"127.0.0.1:{reserve_ports(1)}"), threading.Event()
 
     def discover() -> None:
-        while not stop.wait(INTERVAL_S):
+        while not stop.wait(interval_s):
             try:
                 found = [target for namespace in namespaces for target in _targets(kube, namespace)]
             except API_ERRORS:

@@ -1,6 +1,7 @@
 import java.io.FileReader;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
@@ -14,56 +15,76 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** The Java version of workload.py, with the same arguments and output. */
 public class Workload {
     private static final int INTERVAL_MS = 200;
+    private static final int COMMIT_INTERVAL_MS = 1000;
 
     private interface Client {
         void run() throws Exception;
     }
 
-    public static void main(String[] arguments) {
-        int partitionCount = Integer.parseInt(arguments[2]);
-        start("producer", () -> produce(arguments[0], partitionCount));
-        start("transactions", () -> transact(arguments[1], partitionCount));
-        start("consumer", () -> consume(arguments[0], arguments[3]));
+    private record Rounds(int partitionCount, int size) {
+        /** Returns the values of a round by partition. */
+        Map<Integer, String> newValues(long number) {
+            var values = new LinkedHashMap<Integer, String>();
+            for (int index = 0; index < size; index++) {
+                int partition = (int) ((number * size + index) % partitionCount);
+                values.put(partition, newValue(partition, number));
+            }
+            return values;
+        }
     }
 
-    private static void produce(String topic, int partitionCount) throws Exception {
+    public static void main(String[] arguments) {
+        String topic = arguments[0], transactionalTopic = arguments[1], rack = arguments[5];
+        var rounds = new Rounds(Integer.parseInt(arguments[2]), Integer.parseInt(arguments[3]));
+        int pauseMs = Integer.parseInt(arguments[4]);
+        Map<String, Client> clients = Map.of(
+            "producer", () -> produce(topic, rounds),
+            "transactions", () -> transact(transactionalTopic, rounds, pauseMs),
+            "consumer", () -> consume(subscribe(topic, rack)),
+            "commits", () -> commit(subscribe(transactionalTopic, "")));
+        for (var role : List.of(arguments).subList(6, arguments.length)) {
+            start(role, clients.get(role));
+        }
+    }
+
+    private static void produce(String topic, Rounds rounds) throws Exception {
         var producer = new KafkaProducer<>(settings(Map.of()), new StringSerializer(), new StringSerializer());
         for (long number = 0; ; number++) {
-            for (int partition = 0; partition < partitionCount; partition++) {
-                var value = value(partition, number);
+            rounds.newValues(number).forEach((partition, value) -> {
                 producer.send(new ProducerRecord<>(topic, partition, null, value), (metadata, error) ->
                     report("producer", error == null ? "ok " + metadata.partition() + " " + value : "failed " + error));
-            }
+            });
             Thread.sleep(INTERVAL_MS);
         }
     }
 
-    private static void transact(String topic, int partitionCount) throws Exception {
+    private static void transact(String topic, Rounds rounds, int pauseMs) throws Exception {
         var settings = settings(Map.of("transactional.id", topic + ".java"));
         var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
         producer.initTransactions();
         for (long number = 0; ; number++) {
+            var values = rounds.newValues(number);
             try {
                 producer.beginTransaction();
-                for (int partition = 0; partition < partitionCount; partition++) {
-                    producer.send(new ProducerRecord<>(topic, partition, null, value(partition, number)));
-                }
+                values.forEach((partition, value) -> producer.send(new ProducerRecord<>(topic, partition, null, value)));
                 producer.commitTransaction();
-                for (int partition = 0; partition < partitionCount; partition++) {
-                    report("transactions", "ok " + partition + " " + value(partition, number));
-                }
+                values.forEach((partition, value) -> report("transactions", "ok " + partition + " " + value));
             } catch (KafkaException error) {
                 report("transactions", "failed " + error);
                 producer.abortTransaction();
             }
-            Thread.sleep(INTERVAL_MS);
+            Thread.sleep(pauseMs);
         }
     }
 
-    private static void consume(String topic, String rack) throws IOException {
+    private static KafkaConsumer<String, String> subscribe(String topic, String rack) throws IOException {
         var settings = settings(Map.of("group.id", topic + ".java", "client.rack", rack, "auto.offset.reset", "earliest"));
         var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
         consumer.subscribe(List.of(topic));
+        return consumer;
+    }
+
+    private static void consume(KafkaConsumer<String, String> consumer) {
         while (true) {
             for (var record : consumer.poll(Duration.ofSeconds(1))) {
                 report("consumer", "ok " + record.partition() + " " + record.value());
@@ -71,8 +92,26 @@ public class Workload {
         }
     }
 
-    private static String value(int partition, long number) {
-        return "java-" + partition + "-" + number;
+    private static void commit(KafkaConsumer<String, String> consumer) {
+        long nextCommitMs = 0;
+        for (long number = 0; ; number++) {
+            var records = consumer.poll(Duration.ofSeconds(1));
+            if (records.isEmpty() || System.currentTimeMillis() < nextCommitMs) {
+                continue;
+            }
+            var value = newValue(0, number);
+            try {
+                consumer.commitSync();
+                report("commits", "ok 0 " + value);
+            } catch (KafkaException error) {
+                report("commits", "failed " + error);
+            }
+            nextCommitMs = System.currentTimeMillis() + COMMIT_INTERVAL_MS;
+        }
+    }
+
+    private static String newValue(int partition, long number) {
+        return "java-" + partition + "-" + number + "-" + System.currentTimeMillis();
     }
 
     private static Properties settings(Map<String, String> additional) throws IOException {

@@ -151,6 +151,8 @@ def values(*topics: str) -> dict[str, list[str]]:
                 error = message.error()
                 if error is None:
                     stored[str(message.topic())].append((message.value() or b"").decode())
+                    if (message.topic(), message.partition()) not in ended:
+                        deadline = time.monotonic() + TIMEOUT_S
                 else:
                     assert error.name() == "_PARTITION_EOF", error
                     ended.add((message.topic(), message.partition()))

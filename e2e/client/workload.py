@@ -1,11 +1,17 @@
 """A light application with librdkafka's default settings and its User's Secret. It runs until it is killed.
 
-    workload.py TOPIC TRANSACTIONAL_TOPIC PARTITION_COUNT RACK
+    workload.py TOPIC TRANSACTIONAL_TOPIC PARTITION_COUNT ROUND_SIZE TRANSACTION_PAUSE_MS RACK ROLE...
 
-A producer and a transactional producer each write to every partition of their topic, five times a second. A consumer
-with a rack reads the first topic in a group. Each outcome is one line, and all values differ:
+A round is one record for each of the next ROUND_SIZE partitions. Each role is a client:
 
-    UNIX_MS CLIENT ok PARTITION VALUE
+    producer       writes five rounds a second to the first topic
+    transactions   writes one round per transaction to the second topic
+    consumer       reads the first topic in a group, with a rack
+    commits        reads the second topic in a group, commits once a second, and reports the commits as partition 0
+
+Each outcome is one line. All values differ, and end with the time at which the write, transaction or commit began:
+
+    UNIX_MS CLIENT ok PARTITION LIBRARY-PARTITION-NUMBER-UNIX_MS
     UNIX_MS CLIENT failed ERROR
 """
 
@@ -16,12 +22,14 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 
 from application import SETTINGS
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
 
 INTERVAL_S = 0.2
+COMMIT_INTERVAL_S = 1.0
 
 
 def report(role: str, outcome: str) -> None:
@@ -37,25 +45,37 @@ def report_message(role: str, error: KafkaError | None, message: Message) -> Non
         report(role, f"failed {error}")
 
 
-def produce(topic: str, partitions: range) -> None:
-    producer = Producer(SETTINGS | {"on_delivery": lambda *outcome: report_message("producer", *outcome)})
+def new_value(partition: int, number: int) -> str:
+    return f"librdkafka-{partition}-{number}-{time.time() * 1000:.0f}"
+
+
+def new_rounds(partition_count: int, round_size: int) -> Iterator[dict[int, str]]:
+    """Yield the values of each round by partition."""
+    partitions = itertools.cycle(range(partition_count))
     for number in itertools.count():
-        for partition in partitions:
-            producer.produce(topic, f"librdkafka-{partition}-{number}", partition=partition)
+        yield {
+            partition: new_value(partition, number) for partition in itertools.islice(partitions, round_size)
+        }
+
+
+def produce(topic: str, rounds: Iterator[dict[int, str]]) -> None:
+    producer = Producer(SETTINGS | {"on_delivery": lambda *outcome: report_message("producer", *outcome)})
+    for values in rounds:
+        for partition, value in values.items():
+            producer.produce(topic, value, partition=partition)
         next_round = time.monotonic() + INTERVAL_S
         while (remaining_s := next_round - time.monotonic()) > 0.001:
             producer.poll(remaining_s)
 
 
-def transact(topic: str, partitions: range) -> None:
+def transact(topic: str, rounds: Iterator[dict[int, str]], pause_s: float) -> None:
     def new_producer() -> Producer:
         producer = Producer(SETTINGS | {"transactional.id": f"{topic}.librdkafka"})
         producer.init_transactions()
         return producer
 
     producer = new_producer()
-    for number in itertools.count():
-        values = {partition: f"librdkafka-{partition}-{number}" for partition in partitions}
+    for values in rounds:
         try:
             producer.begin_transaction()
             for partition, value in values.items():
@@ -67,17 +87,38 @@ def transact(topic: str, partitions: range) -> None:
         else:
             for partition, value in values.items():
                 report("transactions", f"ok {partition} {value}")
-        time.sleep(INTERVAL_S)
+        time.sleep(pause_s)
 
 
-def consume(topic: str, rack: str) -> None:
+def subscribe(topic: str, rack: str) -> Consumer:
     group = {"group.id": f"{topic}.librdkafka", "client.rack": rack, "auto.offset.reset": "earliest"}
     consumer = Consumer(SETTINGS | group)
     consumer.subscribe([topic])
+    return consumer
+
+
+def consume(consumer: Consumer) -> None:
     while True:
         message = consumer.poll(1.0)
         if message is not None:
             report_message("consumer", message.error(), message)
+
+
+def commit(consumer: Consumer) -> None:
+    next_commit = time.monotonic()
+    for number in itertools.count():
+        message = consumer.poll()
+        if message.error() is not None:
+            report("commits", f"failed {message.error()}")
+        elif time.monotonic() >= next_commit:
+            value = new_value(0, number)
+            try:
+                (result,) = consumer.commit(message, asynchronous=False)
+            except KafkaException as error:
+                report("commits", f"failed {error}")
+            else:
+                report("commits", f"failed {result.error}" if result.error else f"ok 0 {value}")
+            next_commit = time.monotonic() + COMMIT_INTERVAL_S
 
 
 def start(role: str, client: Callable[[], None]) -> None:
@@ -92,11 +133,24 @@ def start(role: str, client: Callable[[], None]) -> None:
     threading.Thread(target=run).start()
 
 
-def main(topic: str, transactional_topic: str, partition_count: str, rack: str) -> None:
-    partitions = range(int(partition_count))
-    start("producer", lambda: produce(topic, partitions))
-    start("transactions", lambda: transact(transactional_topic, partitions))
-    start("consumer", lambda: consume(topic, rack))
+def main(
+    topic: str,
+    transactional_topic: str,
+    partition_count: str,
+    round_size: str,
+    pause_ms: str,
+    rack: str,
+    *roles: str,
+) -> None:
+    rounds = partial(new_rounds, int(partition_count), int(round_size))
+    clients = {
+        "producer": lambda: produce(topic, rounds()),
+        "transactions": lambda: transact(transactional_topic, rounds(), int(pause_ms) / 1000),
+        "consumer": lambda: consume(subscribe(topic, rack)),
+        "commits": lambda: commit(subscribe(transactional_topic, rack="")),
+    }
+    for role in roles:
+        start(role, clients[role])
 
 
 if __name__ == "__main__":

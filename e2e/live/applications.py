@@ -22,7 +22,7 @@ from e2e.java import JAVA, build_program
 from e2e.kube import Kube, is_ready, wait_for
 from e2e.production import APPLICATION, CLUSTER, HOME, TENANT, WORKING_S, start_application
 
-TOPIC, TRANSACTIONAL_TOPIC, PARTITION_COUNT = "shop.orders", "shop.payments", 6
+TOPIC, TRANSACTIONAL_TOPIC = "shop.orders", "shop.payments"
 LIBRARIES = ("java", "librdkafka")
 ROLES = ("producer", "transactions", "consumer")
 _OUTCOMES = "/data/outcomes"
@@ -30,8 +30,24 @@ _OUTCOMES = "/data/outcomes"
 _MERGE_WINDOW_MS = 120_000
 
 
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The topics and the load. `workload.py` explains the rounds and the roles."""
+
+    partition_count: int = 6  # of each topic
+    round_size: int = 6
+    transaction_pause_ms: int = 200
+    roles: tuple[str, ...] = ROLES
+    topic_config: dict[str, str] = field(default_factory=lambda: {"segment.ms": str(_MERGE_WINDOW_MS)})
+
+    def arguments(self, rack: str) -> tuple[str, ...]:
+        """Return the arguments of the programs."""
+        numbers = (self.partition_count, self.round_size, self.transaction_pause_ms)
+        return (TOPIC, TRANSACTIONAL_TOPIC, *map(str, numbers), rack, *self.roles)
+
+
 class Pause(NamedTuple):
-    """The time between two successes of a client in one partition. It includes the 0.2 s between two writes."""
+    """The time between two successes of a client in one partition. It includes the wait between two writes."""
 
     duration_s: float
     began: float
@@ -48,12 +64,13 @@ class ClientError(NamedTuple):
 class Client:
     """The records that one client has written or read."""
 
+    partition_count: int
     values: set[str] = field(default_factory=set)
     times_by_partition: dict[int, list[float]] = field(default_factory=lambda: defaultdict(list))
 
     def has_succeeded(self, since: float) -> bool:
         """Return whether the client has had a success in every partition."""
-        return sum(times[-1] > since for times in self.times_by_partition.values()) == PARTITION_COUNT
+        return sum(times[-1] > since for times in self.times_by_partition.values()) == self.partition_count
 
     def longest_pause(self, since: float, until: float) -> Pause:
         """Return the longest pause of any partition, including a pause that still lasts."""
@@ -65,12 +82,17 @@ class Client:
 
 
 class Applications:
-    """The six clients, by names such as `java-producer`, with their outcomes up to the last `refresh`."""
+    """The clients, by names such as `java-producer`, with their outcomes up to the last `refresh`."""
 
-    def __init__(self, kube: Kube) -> None:
-        self.clients = {f"{library}-{role}": Client() for library in LIBRARIES for role in ROLES}
+    def __init__(self, kube: Kube, workload: Workload) -> None:
+        self.clients = {
+            f"{library}-{role}": Client(1 if role == "commits" else workload.partition_count)
+            for library in LIBRARIES
+            for role in workload.roles
+        }
         self.errors: list[ClientError] = []
         self._kube = kube
+        self._workload = workload
         self._read_bytes = 0
 
     def start(self, folder: Path, *, node: str, racks: dict[str, str]) -> None:
@@ -84,15 +106,15 @@ class Applications:
         start_application(self._kube, programs, node)
         commands = {"java": (*JAVA, "Workload"), "librdkafka": ("python3", "/data/workload.py")}
         for library, program in commands.items():
-            command = shlex.join((*program, TOPIC, TRANSACTIONAL_TOPIC, str(PARTITION_COUNT), racks[library]))
+            command = shlex.join((*program, *self._workload.arguments(racks[library])))
             in_client(self._kube, TENANT, "sh", "-c", f"{command} >>{_OUTCOMES} 2>/data/{library}.log &")
         self.wait_for_progress(since=0.0)
 
     def _create_topics(self) -> None:
         spec = {
             "clusterRef": {"name": CLUSTER, "namespace": HOME},
-            "partitions": PARTITION_COUNT,
-            "config": {"segment.ms": str(_MERGE_WINDOW_MS)},
+            "partitions": self._workload.partition_count,
+            "config": self._workload.topic_config,
         }
         topics = [
             {

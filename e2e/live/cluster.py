@@ -22,7 +22,7 @@ from e2e import installation
 from e2e.demo import READY_S, Demo
 from e2e.environment import Hooks
 from e2e.kube import Kube, condition, wait_for
-from e2e.live.applications import TOPIC, Applications, Pause
+from e2e.live.applications import TOPIC, Applications, Pause, Workload
 from e2e.live.bucket_keys import BucketKeys
 from e2e.live.timeline import Timeline, time_of_day, watching
 from e2e.names import SYSTEM
@@ -109,13 +109,7 @@ class LiveCluster:
 
     def wait_until_stable(self) -> None:
         """Wait until the Cluster has no warning, and every partition has its preferred leader."""
-
-        def is_stable() -> bool:
-            is_preferred = all(state["leader"] == state["replicas"][0] for state in self.partitions())
-            has_warning = condition(self.cluster.cluster(), "Ready")["reason"] != "Ready"
-            return is_preferred and not has_warning and self.cluster.is_well()
-
-        wait_for(is_stable, READY_S, "a stable Cluster with its preferred leaders", interval_s=1.0)
+        wait_until_stable(self.cluster)
 
     def wait_for_aftermath(self) -> None:
         """Wait for the late effects of an operation: the return of the leaderships, and the next restore point."""
@@ -153,8 +147,22 @@ class LiveCluster:
 
     def partitions(self) -> list[dict[str, Any]]:
         """Return the stored state of every partition, including those of internal topics."""
-        slices = self.kube.customs(HOME, "partitionsets")
-        return [state for slice_ in slices for state in slice_["spec"]["partitions"]]
+        return _partitions(self.kube)
+
+
+def _partitions(kube: Kube) -> list[dict[str, Any]]:
+    return [state for slice_ in kube.customs(HOME, "partitionsets") for state in slice_["spec"]["partitions"]]
+
+
+def wait_until_stable(cluster: Demo) -> None:
+    """Wait until a Cluster has no warning, and every partition has its preferred leader."""
+
+    def is_stable() -> bool:
+        is_preferred = all(state["leader"] == state["replicas"][0] for state in _partitions(cluster.kube))
+        has_warning = condition(cluster.cluster(), "Ready")["reason"] != "Ready"
+        return is_preferred and not has_warning and cluster.is_well()
+
+    wait_for(is_stable, READY_S, "a stable Cluster with its preferred leaders", interval_s=1.0)
 
 
 @contextlib.contextmanager
@@ -177,7 +185,7 @@ def running(
     """Run the Cluster under an installed operator. After the block, check that no acknowledged record is lost."""
     hooks = kube.environment.hooks
     assert hooks is not None
-    cluster, applications, timeline = Demo(kube, HOME, CLUSTER), Applications(kube), Timeline()
+    cluster, applications, timeline = Demo(kube, HOME, CLUSTER), Applications(kube, Workload()), Timeline()
     settings = {"tiering_restore_point_interval_ms": POINT_INTERVAL_S * 1000, **broker_config}
     with contextlib.ExitStack() as stack:
         keys = BucketKeys(hooks)

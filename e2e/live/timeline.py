@@ -76,16 +76,23 @@ def time_of_day(at: float) -> str:
 
 @contextlib.contextmanager
 def watching(
-    handle: Callable[[dict[str, Any]], None], list_objects: Callable[..., Any], *arguments: str
+    handle: Callable[[dict[str, Any]], None],
+    list_objects: Callable[..., Any],
+    *arguments: str,
+    renewal_s: int = _WATCH_S,
+    stop: threading.Event | None = None,
 ) -> Iterator[None]:
-    """Pass every version of some objects to `handle` in a thread. After an API server's outage, versions can repeat."""
-    stop = threading.Event()
+    """Pass every version of some objects to `handle` in a thread. After an API server's outage, versions can repeat.
+
+    The end of the block waits for up to `renewal_s`. Watches that share `stop` end together.
+    """
+    stop = stop or threading.Event()
 
     def follow() -> None:
         version = None
         while not stop.is_set():
             changes = kubernetes.watch.Watch(return_type="object").stream(
-                list_objects, *arguments, resource_version=version, timeout_seconds=_WATCH_S
+                list_objects, *arguments, resource_version=version, timeout_seconds=renewal_s
             )
             try:
                 for change in changes:

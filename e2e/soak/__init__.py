@@ -1,0 +1,1 @@
+"""Records a long, undisturbed run on the lab, and evaluates the recording afterwards."""

@@ -1,0 +1,85 @@
+"""Notes every Event and restore point, and every change of a container or of the Cluster's and Topics' conditions."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from e2e.kube import GROUP, VERSION, Kube
+from e2e.live.timeline import watching
+from e2e.production import HOME, TENANT
+from e2e.soak.recording import Kind, Recorder
+
+_RENEWAL_S = 30
+
+
+@contextlib.contextmanager
+def recording_changes(kube: Kube, recorder: Recorder) -> Iterator[None]:
+    changes = Changes(recorder)
+    watch = partial(watching, renewal_s=_RENEWAL_S, stop=threading.Event())
+    custom = (kube.custom_objects.list_namespaced_custom_object, GROUP, VERSION)
+    with (
+        watch(changes.note_cluster, *custom, HOME, "clusters"),
+        watch(changes.note_status, *custom, TENANT, "topics"),
+        watch(changes.note_event, kube.core.list_event_for_all_namespaces),
+        watch(changes.note_pod, kube.core.list_pod_for_all_namespaces),
+    ):
+        yield
+
+
+class Changes:
+    """Describes each version of an object in lines, and notes those that the previous version did not have.
+
+    An Event is thus not noted again when it expires after an hour, although that gives it a new version.
+    """
+
+    def __init__(self, recorder: Recorder) -> None:
+        self._recorder = recorder
+        self._lines_by_uid: dict[str, set[str]] = {}
+        self._point_time = ""
+
+    def note_cluster(self, cluster: dict[str, Any]) -> None:
+        self.note_status(cluster)
+        point = cluster.get("status", {}).get("restorePoint", {})
+        if "time" in point and point["time"] != self._point_time:
+            self._point_time = point["time"]
+            self._recorder.note(Kind.POINT, str(point), at=datetime.fromisoformat(point["time"]).timestamp())
+
+    def note_status(self, resource: dict[str, Any]) -> None:
+        name, status = resource["metadata"]["name"], resource.get("status", {})
+        lines = {}
+        for entry in status.get("conditions", ()):
+            state = f"{entry['type']}={entry['status']} {entry.get('reason')}"
+            has_warning = entry["type"] == "Ready" and state != "Ready=True Ready"
+            lines[f"{name} {state}: {entry.get('message')}"] = has_warning or "BrokerDemoted=True" in state
+        for entry in status.get("problems", ()):
+            lines[f"{name} {entry['reason']}: {entry['message']}"] = True
+        for line in sorted(self._lines_by_uid.get(resource["metadata"]["uid"], set()) - lines.keys()):
+            self._recorder.note(Kind.STATUS, f"ended: {line}")
+        self._note_new(Kind.STATUS, resource, lines)
+
+    def note_event(self, event: dict[str, Any]) -> None:
+        subject, count = event["involvedObject"], (event.get("series") or event).get("count", 1)
+        title = f"{event.get('type')} {event.get('reason')} of {subject.get('kind')} {subject.get('name')}"
+        self._note_new(
+            Kind.EVENT, event, {f"{title} (x{count}): {event.get('message')}": event.get("type") == "Warning"}
+        )
+
+    def note_pod(self, pod: dict[str, Any]) -> None:
+        name = pod["metadata"]["name"]
+        lines = [
+            f"{name} is {'ready' if status['ready'] else 'unready'} after {status['restartCount']} restarts"
+            for status in pod.get("status", {}).get("containerStatuses", ())
+        ]
+        self._note_new(Kind.POD, pod, dict.fromkeys(lines, True))
+
+    def _note_new(self, kind: Kind, resource: dict[str, Any], is_problem_by_line: dict[str, bool]) -> None:
+        uid = resource["metadata"]["uid"]
+        for line, is_problem in is_problem_by_line.items():
+            if line not in self._lines_by_uid.get(uid, ()):
+                self._recorder.note(kind, line, is_problem=is_problem)
+        self._lines_by_uid[uid] = set(is_problem_by_line)
