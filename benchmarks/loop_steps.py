@@ -186,7 +186,10 @@ async def _jobs(demo: in_process.Cluster, broker: Broker, port: int) -> dict[str
     async def restore_point() -> None:
         links: Any = _AgreeingLinks()
         name = PointName(1, 1)
-        await Attempt(name, links, view, previous=name, known_topics={}, may_omit=None).run(60_000)
+        attempt = Attempt(
+            name, links, view, previous=name, known_topics={}, may_omit=None, yields_to_deletion=False
+        )
+        await attempt.run(60_000, is_paced=True)
 
     async def save_view() -> None:
         await asyncio.to_thread(view.capture())
