@@ -45,6 +45,14 @@ help: ## list the targets
 # An existing .venv keeps its version of Python. Creating it again with another one would mix the two.
 VENV_PYTHON := $(if $(wildcard $(TOOLS) $(PRODUCT)),$(wildcard $(VENV)/bin/python))
 
+# pip spends minutes on reading the package index. With PRELOAD=1, uv first installs the dependencies and a newer pip, so
+# pip only checks them. This is not the default, because uv ignores pip's configuration.
+define preload
+$(PINNED) $(VENV)/bin/pip install --quiet --disable-pip-version-check uv && \
+  $(VENV)/bin/uv pip install --quiet --python $(VENV) $(addprefix --constraints ,$(CONSTRAINTS)) \
+    --requirements pyproject.toml $(patsubst [%],--extra %,$(1)) pip || echo 'uv has failed, so pip installs everything'
+endef
+
 # Install this directory with the extras in $(1). Prints each package's name as pip reaches it, and any errors.
 # Compiling every module would take most of the time, and few of them are ever imported.
 define install
@@ -52,6 +60,7 @@ define install
 	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("Some dependencies lack wheels for this Python; if pip fails, set PYTHON=python3.14")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(if $(VENV_PYTHON),,$(PYTHON) -m venv $(VENV))
+	@$(if $(filter 1,$(PRELOAD)),$(call preload,$(1)))
 	@{ $(PINNED) $(VENV)/bin/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
 	    Collecting\ *) printf '%s ' "$${name%%[!A-Za-z0-9._-]*}" ;; \
@@ -75,12 +84,13 @@ PACKAGED := $(shell find pyproject.toml $(wildcard hatch_build.py library cli op
 # The compilation needs nothing from .venv, so it can run while .venv is created. An existing .venv
 # decides the version of Python. Every edit installs the sources again, and the build reuses the binaries that are still valid.
 # The stamp has the time of the start, so that an edit during the build causes another build.
+# pip writes bytecode for Strandline (--compile), but not for the build tools (PIP_COMPILE).
 $(COMPILED_VENV)/.product: $(PACKAGED) $(CONSTRAINTS)
 	@echo 'compiling Strandline into $(COMPILED_VENV); this takes several minutes if a hot module has changed'
 	@$(TURN) $(or $(VENV_PYTHON),$(PYTHON)) -m venv --clear $(COMPILED_VENV)
 	@touch $@.started
-	@STRANDLINE_COMPILE=1 STRANDLINE_BUILD_CACHE=.cache/build PYTHONHASHSEED=0 $(PINNED) \
-	  $(TURN) $(COMPILED_VENV)/bin/pip install --quiet --disable-pip-version-check --no-deps .
+	@STRANDLINE_COMPILE=1 STRANDLINE_BUILD_CACHE=.cache/build PYTHONHASHSEED=0 PIP_COMPILE=0 $(PINNED) \
+	  $(TURN) $(COMPILED_VENV)/bin/pip install --quiet --disable-pip-version-check --compile --no-deps .
 	@$(COMPILED_VENV)/bin/pip uninstall --quiet --quiet --yes pip setuptools
 	@mv $@.started $@
 
@@ -161,7 +171,7 @@ clean: ## remove the files that `run` and the tools created
 ##@ Set-up, images and a cluster on kind
 
 .PHONY: setup
-setup: $(STAMP) ## create .venv with everything that run, test and lint need
+setup: $(STAMP) ## create .venv with everything that run, test and lint need; PRELOAD=1 speeds it up with uv
 
 .PHONY: scanner
 scanner: $(TOOLS) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]

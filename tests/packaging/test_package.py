@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib.util
 import json
 import os
 import subprocess
@@ -185,6 +186,10 @@ def strandline(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: py
     assert all("==" in pin for pin in lowest), "give every dependency a lower bound"
     pins = lowest if request.param == "lowest" else []
     run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=folder)
+    if pins and importlib.util.find_spec("uv"):
+        # As in `make setup PRELOAD=1`, pip then checks these versions, and installs whatever is missing.
+        preload = [sys.executable, "-m", "uv", "pip", "install", "--python", folder / "venv", *pins]
+        subprocess.run(preload, cwd=folder, timeout=BUILD_S, check=False)
     run(*PIP, "--python", "venv", "install", "--no-compile", wheel, *pins, folder=folder)
     return folder / "venv" / "bin" / "strandline"
 

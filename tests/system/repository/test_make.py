@@ -78,6 +78,13 @@ def test_the_nightly_job_can_take_the_newest_versions(clone: Path) -> None:
     assert (clone / "pinned").read_text().split() == []
 
 
+def test_pip_installs_everything_if_uv_fails(clone: Path) -> None:
+    done = make(clone, "setup", "PRELOAD=1")  # The stand-in for pip does not install uv.
+    assert done.returncode == 0
+    assert "uv has failed" in done.stdout
+    assert "[dev]" in (clone / "asked").read_text()
+
+
 def test_an_edit_during_a_compilation_reaches_the_next_one(clone: Path) -> None:
     words = (".cache/compiled/.product", "TURN=")
     assert make(clone, *words, EDITED="pyproject.toml").returncode == 0
