@@ -9,8 +9,10 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
+import operator
 from collections.abc import Iterator
 from functools import cache
+from itertools import chain
 from types import ModuleType
 
 from strandline_broker.compiled.form import FORM, HOT_MODULES
@@ -57,13 +59,15 @@ def _is_inlined(owner: ModuleType | type, name: str) -> bool:
 def guarded() -> Iterator[None]:
     """Apply the guard during the block. At its end, raise HotPatchError for plain assignments that are still in place."""
     global _is_active
-    before = _definitions()
+    before = _current_definitions()
     was_active, _is_active = _is_active, True
     try:
         yield
     finally:
         _is_active = was_active
-    after = _definitions()
+    after = _current_definitions()
+    if after is before:
+        return
     replaced = [name for name, value in before.items() if after.get(name) is not value]
     if replaced:
         raise HotPatchError(", ".join(replaced))
@@ -72,6 +76,33 @@ def guarded() -> Iterator[None]:
 @cache
 def _hot_modules() -> list[ModuleType]:
     return [importlib.import_module(name) for name in HOT_MODULES]
+
+
+class _Snapshot:
+    """The definitions, and the namespaces that they come from. Comparing those is much faster than a new search."""
+
+    def __init__(self) -> None:
+        self.definitions = _definitions()
+        classes = [value for value in self.definitions.values() if isinstance(value, type)]
+        self._namespaces = [vars(owner) for owner in dict.fromkeys([*_hot_modules(), *classes])]
+        self._names = list(chain.from_iterable(self._namespaces))
+        self._values = list(self._current_values())
+
+    def is_current(self) -> bool:
+        has_same_names = list(chain.from_iterable(self._namespaces)) == self._names
+        return has_same_names and all(map(operator.is_, self._current_values(), self._values))
+
+    def _current_values(self) -> Iterator[object]:
+        return chain.from_iterable(namespace.values() for namespace in self._namespaces)
+
+
+_snapshot = cache(_Snapshot)
+
+
+def _current_definitions() -> dict[str, object]:
+    if not _snapshot().is_current():
+        _snapshot.cache_clear()
+    return _snapshot().definitions
 
 
 def _definitions() -> dict[str, object]:
