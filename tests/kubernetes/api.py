@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import orjson
-import yaml
+from tests.harness import fast_yaml
 from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_cluster.kubernetes_access import from_kubeconfig
@@ -42,7 +42,7 @@ async def post(api: KubernetesApi, path: str, body: dict[str, Any]) -> Any:
 async def install_definitions(api: KubernetesApi, paths: Sequence[Path] = ()) -> None:
     """Create or replace CustomResourceDefinitions, by default those of this source tree, and wait until they are served."""
     for path in paths or sorted(CRDS.glob("*.yaml")):
-        wanted = yaml.safe_load(path.read_text())
+        wanted = fast_yaml.load(path.read_text())
         name, collection = wanted["metadata"]["name"], served_at(wanted)
         try:
             await post(api, DEFINITIONS, wanted)

@@ -9,7 +9,7 @@ from typing import Any
 
 import orjson
 import pytest
-import yaml
+from tests.harness import fast_yaml
 from tests.harness.operator.rule_cases import CASES, TOPIC, Case
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes.api import (
@@ -73,7 +73,7 @@ def test_the_api_server_evaluates_the_rules_as_dev_does(kubeconfig: str) -> None
 
 def test_the_definitions_are_structural_and_complete(kubeconfig: str) -> None:
     names = [
-        yaml.safe_load(path.read_text(encoding="utf-8"))["metadata"]["name"]
+        fast_yaml.load(path.read_text(encoding="utf-8"))["metadata"]["name"]
         for path in sorted(CRDS.glob("*.yaml"))
     ]
 
@@ -101,7 +101,7 @@ def test_the_definitions_are_structural_and_complete(kubeconfig: str) -> None:
 
 
 def test_objects_from_before_the_rules_for_settings_stay_updatable(kubeconfig: str) -> None:
-    old = yaml.safe_load((CRDS / "topics.yaml").read_text(encoding="utf-8"))
+    old = fast_yaml.load((CRDS / "topics.yaml").read_text(encoding="utf-8"))
     spec = old["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]
     del spec["properties"]["config"]["x-kubernetes-validations"]
     topic = {**TOPIC, "spec": {"clusterRef": {"name": "demo"}, "config": {"retention.sm": "soon"}}}

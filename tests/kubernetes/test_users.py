@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
+from tests.harness import fast_yaml
 from tests.harness.kubernetes.accounts import as_account
 from tests.harness.kubernetes.brokers import Processes, controlled
 from tests.harness.operator.kubernetes.builders import cluster_of
@@ -62,7 +62,7 @@ async def install_operator(admin: KubernetesApi, namespace: str, *, users_of: st
     """
     (rules,) = (
         obj["rules"]
-        for obj in yaml.safe_load_all(INSTALL.read_text())
+        for obj in fast_yaml.load_all(INSTALL.read_text())
         if obj and obj["kind"] == "ClusterRole"
     )
     name = "operator"

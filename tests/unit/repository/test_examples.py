@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
+from tests.harness import fast_yaml
 from tests.harness.operator.kubernetes.builders import SETTINGS, broker_config, cluster_of, named
 
 from strandline_cluster import topic_config
@@ -22,7 +22,7 @@ PATHS = sorted(path for path in EXAMPLES.iterdir() if path.name != "kustomizatio
 
 
 def documents(path: Path) -> list[dict[str, Any]]:
-    return [obj for obj in yaml.safe_load_all(path.read_text(encoding="utf-8")) if obj is not None]
+    return [obj for obj in fast_yaml.load_all(path.read_text(encoding="utf-8")) if obj is not None]
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)

@@ -10,8 +10,8 @@ from typing import Any
 
 import cel
 import pytest
-import yaml
 from lupa import lua51
+from tests.harness import fast_yaml
 
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.manifests import load_path
@@ -80,7 +80,7 @@ def test_a_failure_that_is_not_being_reconciled_is_degraded() -> None:
 
 
 def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
-    patch = yaml.safe_load((GITOPS / "argocd-cm.yaml").read_text(encoding="utf-8"))
+    patch = fast_yaml.load((GITOPS / "argocd-cm.yaml").read_text(encoding="utf-8"))
     assert patch == {
         "data": {
             f"resource.customizations.health.strandline.io_{kind}": SCRIPT
@@ -91,7 +91,7 @@ def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
 
 @pytest.mark.parametrize(("obj", "status", "_message"), CASES)
 def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, _message: str) -> None:
-    flux = yaml.safe_load((GITOPS / "flux-kustomization.yaml").read_text(encoding="utf-8"))
+    flux = fast_yaml.load((GITOPS / "flux-kustomization.yaml").read_text(encoding="utf-8"))
     expressions, for_topics, for_tables = flux["spec"]["healthCheckExprs"]
     assert for_topics == {**expressions, "kind": "Topic"}
     assert for_tables == {**expressions, "kind": "Table"}
@@ -113,7 +113,7 @@ def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, 
 
 
 def documents(path: Path) -> list[dict[str, Any]]:
-    return list(yaml.safe_load_all(path.read_text(encoding="utf-8")))
+    return fast_yaml.load_all(path.read_text(encoding="utf-8"))
 
 
 def test_the_repository_has_the_cluster_of_the_production_example() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
+from tests.harness import fast_yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_cluster.model import Object
@@ -41,11 +42,11 @@ def helm(*arguments: str, chart: Path = CHART) -> subprocess.CompletedProcess[st
 def rendered(*arguments: str, chart: Path = CHART) -> list[Object]:
     result = helm("--namespace", "strandline-system", *arguments, chart=chart)
     assert result.returncode == 0, result.stderr
-    return [obj for obj in yaml.safe_load_all(result.stdout) if obj]
+    return [obj for obj in fast_yaml.load_all(result.stdout) if obj]
 
 
 def installed() -> list[Object]:
-    return [obj for obj in yaml.safe_load_all(INSTALL.read_text(encoding="utf-8")) if obj]
+    return [obj for obj in fast_yaml.load_all(INSTALL.read_text(encoding="utf-8")) if obj]
 
 
 def of_kind(objects: list[Object], kind: str) -> list[Object]:
@@ -67,7 +68,7 @@ def test_the_plain_manifests_are_what_the_chart_makes() -> None:
 def test_the_plain_manifests_hold_the_definitions_of_this_repository() -> None:
     definitions = {obj["metadata"]["name"]: obj for obj in of_kind(installed(), "CustomResourceDefinition")}
     for path in sorted((ROOT / "crds").glob("*.yaml")):
-        expected = yaml.safe_load(path.read_text(encoding="utf-8"))
+        expected = fast_yaml.load(path.read_text(encoding="utf-8"))
         assert definitions.pop(expected["metadata"]["name"]) == expected, "run `make manifests`"
         assert expected["metadata"]["annotations"] == {
             "helm.sh/resource-policy": "keep",
@@ -198,7 +199,7 @@ def test_invalid_values_fail_the_schema(value: str) -> None:
 
 
 def test_the_schema_knows_every_value() -> None:
-    values: dict[str, Any] = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
+    values: dict[str, Any] = fast_yaml.load((CHART / "values.yaml").read_text(encoding="utf-8"))
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     for name, value in values.items():
         assert name in schema["properties"]
@@ -208,7 +209,7 @@ def test_the_schema_knows_every_value() -> None:
 
 
 def test_versions_agree() -> None:
-    chart = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))
+    chart = fast_yaml.load((CHART / "Chart.yaml").read_text(encoding="utf-8"))
     project = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     found = re.search(r'^version = "(.+)"', project, re.MULTILINE)
     assert found is not None
@@ -260,7 +261,7 @@ def test_a_single_operator_runs_until_its_replacement_is_ready(replicas: int) ->
 def test_an_unset_value_gets_its_default(tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` replaces values.yaml with the values of the previous chart."""
     chart = Path(shutil.copytree(CHART, tmp_path / "chart"))
-    values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
+    values = fast_yaml.load((CHART / "values.yaml").read_text(encoding="utf-8"))
     # Every version of the chart has had these. If they are unset, the user has removed them.
     kept = {
         "image": {name: values["image"][name] for name in ("repository", "pullPolicy")},
@@ -291,7 +292,7 @@ def test_prometheus_operator_resources_are_opt_in() -> None:
     )
     (monitor, of_operators), (rule,) = (of_kind(objects, kind) for kind in sorted(kinds))
     assert monitor["metadata"]["labels"]["release"] == rule["metadata"]["labels"]["release"] == "stack"
-    alerts = yaml.safe_load((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))
+    alerts = fast_yaml.load((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))
     assert rule["spec"] == alerts, "Helm left the alerts' own templates alone"
     assert monitor["spec"]["selector"]["matchLabels"].items() <= blueprint_of_spec({}).selector().items()
     assert of_operators["spec"]["selector"] == of_kind(objects, "Deployment")[0]["spec"]["selector"]
@@ -370,7 +371,7 @@ def test_additional_variables_reach_the_operator_as_text() -> None:
 def test_labels_are_valid_with_build_metadata_in_the_versions(tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "chart")
     version = f"0.2.0+{'a' * 45}.{'b' * 20}"  # The chart's label is cut at the dot.
-    metadata = yaml.safe_load((chart / "Chart.yaml").read_text())
+    metadata = fast_yaml.load((chart / "Chart.yaml").read_text())
     (chart / "Chart.yaml").write_text(yaml.safe_dump(metadata | {"version": version, "appVersion": version}))
     for obj in rendered(chart=chart):
         for value in obj["metadata"]["labels"].values():

@@ -11,7 +11,7 @@ from uuid import UUID
 import cel
 import orjson
 import pytest
-import yaml
+from tests.harness import fast_yaml
 
 from strandline_broker.security.quotas import MAX_QUOTAS
 from strandline_cluster import topic_config
@@ -71,7 +71,7 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 @cache
 def crds() -> dict[str, Any]:
-    found = (yaml.safe_load(path.read_text()) for path in definitions_directory().glob("*.yaml"))
+    found = (fast_yaml.load(path.read_text()) for path in definitions_directory().glob("*.yaml"))
     return {crd["spec"]["names"]["kind"]: crd for crd in found}
 
 
