@@ -18,6 +18,15 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
     from tests.harness.dev_cluster import DevCluster
 
+_DISABLED_FEATURES = (
+    # Even without a display, each window would load its address bar's popups, which takes over a second of CPU time.
+    "WebUIOmniboxPopup,WebUIOmniboxAimPopup,"
+    # The option replaces Playwright's own list, so this repeats it.
+    "AimEnabled,AvoidCorsURLLoaderRestartOnRedirect,AvoidUnnecessaryBeforeUnloadCheckSync,DestroyProfileOnBrowserClose,"
+    "HttpsFirstBalancedModeAutoEnable,HttpsUpgrades,LensOverlay,MediaRouter,NetworkTimeServiceQuerying,OptimizationHints,"
+    "PaintHolding,PreconnectToSearch,SuppressFullscreenFromUnfocusedView,ThirdPartyStoragePartitioning"
+)
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "browser: needs Chromium and playwright")
@@ -52,8 +61,9 @@ def browser() -> Iterator[Browser]:
         pytest.skip("Chromium is not installed (Debian: apt-get install chromium)")
     # Keeps the browser itself from contacting other hosts.
     only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    options = ["--no-sandbox", only_loopback, f"--disable-features={_DISABLED_FEATURES}"]
     with sync_playwright() as driver:
-        running = driver.chromium.launch(executable_path=path, args=["--no-sandbox", only_loopback])
+        running = driver.chromium.launch(executable_path=path, args=options)
         yield running
         running.close()
 
