@@ -25,6 +25,7 @@ from benchmarks.tls_listener import TlsListener
 from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
 
 _TIMEOUT_S = 60
+_FLUSH_TIMEOUT_S = 600
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,7 @@ class Production:
         """Upload everything, and take a restore point if points are on. Raises BrokerFailedError."""
         executable = str(self.build / "bin" / "strandline") if self.build else strandline_executable()
         directory = self.deployment.cluster.data_directory(0).parents[1]
-        run_to_end([executable, "tier", "flush", f"--data-dir={directory}"])
+        run_to_end([executable, "tier", "flush", f"--data-dir={directory}"], timeout_s=_FLUSH_TIMEOUT_S)
 
     def point_age_s(self) -> float:
         """Return the age of the newest restore point. Raises LoadError."""
