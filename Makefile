@@ -225,7 +225,7 @@ test-cluster: $(STAMP) ## the scenarios on virtual time that `test` leaves out
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
 	$(TURN) $(BIN)/python -m pytest tests/system --numprocesses $(WAITING_WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
-# The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
+# The slice checks a change, so its seed is fixed. Otherwise each run searches from a new seed.
 SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))
 .PHONY: test-deep
 test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, model checker, mutants; SEED=n repeats a run, SLICE=1 runs a part

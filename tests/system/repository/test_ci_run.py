@@ -44,13 +44,13 @@ def ci(clone, *arguments, **environment):
 
 
 def test_resuming_repeats_only_what_has_not_passed_with_these_files(clone):
-    assert ci(clone, "deep", "site", FAILING="site") == (1, ["site", "test-deep"])
-    assert ci(clone, "--resume", "deep", "site") == (0, ["site"])
-    assert ci(clone, "--resume", "deep", "site") == (0, [])
+    assert ci(clone, "browser", "site", FAILING="site") == (1, ["site", "test-browser"])
+    assert ci(clone, "--resume", "browser", "site") == (0, ["site"])
+    assert ci(clone, "--resume", "browser", "site") == (0, [])
     assert ci(clone, "site", FAILING="site") == (1, ["site"])
-    assert ci(clone, "--resume", "deep", "site") == (0, ["site"])
+    assert ci(clone, "--resume", "browser", "site") == (0, ["site"])
     (clone / "source").touch()
-    assert ci(clone, "--resume", "deep", "site") == (0, ["site", "test-deep"])
+    assert ci(clone, "--resume", "browser", "site") == (0, ["site", "test-browser"])
 
 
 def test_a_step_during_which_a_file_changed_is_repeated(clone):
@@ -61,7 +61,7 @@ def test_a_step_during_which_a_file_changed_is_repeated(clone):
 
 @pytest.mark.parametrize("step", ["lint", "test"])
 def test_a_basic_failure_stops_the_run(clone, step):
-    assert ci(clone, step, "deep", FAILING=step) == (1, [step])
+    assert ci(clone, step, "browser", FAILING=step) == (1, [step])
 
 
 def test_an_unknown_step_runs_nothing(clone):
