@@ -37,13 +37,15 @@ def roll_times_ms(logs):
     return [log.active.created_ms for log in logs]
 
 
-def test_a_point_spreads_its_rolls_over_30_s_in_a_fixed_order_and_covers_all(tmp_path):
+def test_a_point_spreads_its_rolls_over_30_s_keeps_neighbours_apart_and_covers_all(tmp_path):
     async def test():
         async with source(tmp_path) as cluster:
             logs = await write_to_all(cluster, 200)
             assert not (await cluster.take_point()).uncovered
             times_ms = roll_times_ms(logs)
-            assert times_ms == sorted(times_ms)
+            # Neighbours are often equally busy, so they must not roll one after the other.
+            assert min(abs(right - left) for left, right in pairwise(times_ms)) >= 2_000
+            times_ms.sort()
             assert 29_000 <= times_ms[-1] - times_ms[0] <= 30_000
             assert min(later - earlier for earlier, later in pairwise(times_ms)) >= 400
 

@@ -54,6 +54,7 @@ ROLLS_PER_S = 10
 ROLLING_SHARE = 0.25
 """The period never exceeds this share of the interval."""
 POLL_INTERVAL_S = 0.2
+_GOLDEN_RATIO = 1.618033988749895
 _YIELD_AFTER_S = 0.002
 """How long a pass over the partitions may run before it lets other tasks use the event loop."""
 
@@ -154,11 +155,12 @@ class PartitionCuts:
         Every point uses the same order. Otherwise a log could reach its upload deadline between two points, and would
         seal an additional segment.
         """
-        keys = sorted(
+        keys = [
             key
             for key, archiver in self._frozen.items()
             if archiver.partition.log.active.base_offset < self._cuts[key].end_offset
-        )
+        ]
+        keys.sort(key=_position_in_period)
         period_s = min(max(wanted_period_s, len(keys) / ROLLS_PER_S), interval_s * ROLLING_SHARE)
         gap_s = gap_within(period_s, len(keys))
         self._awaiting_turn.update(keys)
@@ -226,6 +228,15 @@ class PartitionCuts:
         self._tiering.pacer.clear(self)
         for key in list(self._frozen):
             self._unfreeze(key)
+
+
+def _position_in_period(key: PartitionId) -> float:
+    """Return a fixed number from 0 to 1, which keeps the large uploads of a busy topic apart, also on different brokers.
+
+    The fractions of consecutive multiples of the golden ratio are spread evenly, however many there are.
+    """
+    topic_id, index = key
+    return ((topic_id.time_low + index) * _GOLDEN_RATIO) % 1
 
 
 def _cut_of(partition: Partition) -> Cut:
