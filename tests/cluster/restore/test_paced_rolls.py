@@ -52,6 +52,20 @@ def test_a_point_spreads_its_rolls_over_30_s_keeps_neighbours_apart_and_covers_a
     run(test())
 
 
+def test_every_point_rolls_in_the_same_order(tmp_path):
+    async def test():
+        async with source(tmp_path) as cluster:
+            logs = await write_to_all(cluster, 18)
+            await cluster.take_point()
+            logs.sort(key=lambda log: log.active.created_ms)
+            await asyncio.gather(*(cluster.write("t", b"value", index=index) for index in range(18)))
+            await cluster.take_point()
+            assert all(log.active.base_offset == 2 for log in logs)
+            assert all(left.active.created_ms < right.active.created_ms for left, right in pairwise(logs))
+
+    run(test())
+
+
 @pytest.mark.parametrize(("is_flush", "shortest_ms", "longest_ms"), [(False, 1000, 2000), (True, 0, 100)])
 def test_a_short_interval_raises_the_pace_and_a_flush_has_none(tmp_path, is_flush, shortest_ms, longest_ms):
 
