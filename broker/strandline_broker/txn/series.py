@@ -11,6 +11,9 @@ higher numbers have since committed, in the order of their numbers. Each conditi
 | later than the id | a job that has started again at a low number, below the ids of its former run |
 | in order | an idle member of a numbered pool, such as a task of Kafka Connect, whose other members commit in any order |
 
+A subtask without records initializes its ids and never uses them, so no checkpoint refers to them. Such an *unused* id is
+also superseded by unused ids that follow it in order. It needs far more of them, because an idle pool may start in order.
+
 A broker sees only the ids that hash to its shards, so it underestimates the number of successors.
 
 Source: flink-connector-kafka 4.0, `TransactionalIdFactory`, `TransactionAbortStrategyImpl`, `KafkaCommitter`.
@@ -21,6 +24,7 @@ from __future__ import annotations
 import math
 import string
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -28,6 +32,8 @@ from strandline_broker.txn.transaction import Transaction, TransactionState
 
 MIN_SUCCESSORS = 100
 """The number of committed ids that must follow a superseded id."""
+MIN_UNUSED_SUCCESSORS = 1000
+"""The number of unused ids that supersede an unused id."""
 _MAX_DIGITS = 19
 """The length of the largest int64. A longer number is not a counter."""
 
@@ -51,15 +57,36 @@ def parse_id(transactional_id: str, transaction: Transaction) -> NumberedId | No
     return NumberedId(transactional_id, series, int(digits), transaction)
 
 
+@dataclass(slots=True)
+class _Successors:
+    """Counts ids with higher numbers that were last used in the order of their numbers."""
+
+    needed: int
+    count: int = 0
+    earliest_ms: float = math.inf
+    """When the lowest of these ids was last used."""
+
+    def supersede(self, transaction: Transaction) -> bool:
+        """Return whether enough successors were used after this transaction."""
+        return transaction.updated_ms <= self.earliest_ms and self.count >= self.needed
+
+    def add(self, transaction: Transaction) -> None:
+        """Add the next lower id. The count starts again if the id is out of order."""
+        is_in_order = transaction.updated_ms <= self.earliest_ms
+        self.count = self.count + 1 if is_in_order else 1
+        self.earliest_ms = transaction.updated_ms
+
+
 def superseded_ids(series: Iterable[NumberedId]) -> Iterator[NumberedId]:
     """Yield the superseded ids of one series, from the highest number to the lowest."""
-    successors = 0
-    next_commit_ms = math.inf
+    committed, unused = _Successors(MIN_SUCCESSORS), _Successors(MIN_UNUSED_SUCCESSORS)
     for member in sorted(series, key=attrgetter("number"), reverse=True):
         transaction = member.transaction
-        is_in_order = transaction.updated_ms <= next_commit_ms
-        if transaction.is_idle and is_in_order and successors >= MIN_SUCCESSORS:
-            yield member
+        is_superseded = transaction.is_idle and committed.supersede(transaction)
         if transaction.state is TransactionState.COMPLETE_COMMIT:
-            successors = successors + 1 if is_in_order else 1
-            next_commit_ms = transaction.updated_ms
+            committed.add(transaction)
+        elif transaction.state is TransactionState.EMPTY:
+            is_superseded = is_superseded or unused.supersede(transaction)
+            unused.add(transaction)
+        if is_superseded:
+            yield member

@@ -32,6 +32,11 @@ class Job(Driver):
             self.end(self.begin(number), name=f"sink-0-{number}", commit=commit)
             self.confirm()
 
+    def leave_unused(self, numbers):
+        for number in numbers:
+            self.pass_time(1)
+            self.init(f"sink-0-{number}")
+
     def superseded(self):
         return list(series.superseded_ids(series.parse_id(*stored) for stored in self.shard.transactions()))
 
@@ -62,8 +67,20 @@ def test_a_failing_job_keeps_its_last_checkpoint():
     job = Job()
     job.finish([0])
     job.finish(range(1, 110), commit=False)
-    for number in range(110, 220):
-        job.init(f"sink-0-{number}")
+    job.leave_unused(range(110, 220))
+    assert job.expire() == []
+
+
+def test_a_subtask_without_records_keeps_its_last_commit_and_a_thousand_unused_ids():
+    job = Job()
+    job.finish([0])
+    job.leave_unused(range(1, 1003))
+    assert job.expire() == [1, 2]
+
+
+def test_a_pool_that_started_in_order_and_never_wrote_is_kept():
+    job = Job()
+    job.leave_unused(range(300))
     assert job.expire() == []
 
 
@@ -131,8 +148,14 @@ _SHARD = (TransactionShard, "expire_superseded")
             test_a_failing_job_keeps_its_last_checkpoint,
         ),
         (_SERIES, "transaction.is_idle and ", "", test_only_finished_transactions_expire),
-        (_SERIES, "and is_in_order ", "", test_a_job_that_starts_again_at_a_low_number_keeps_its_new_ids),
-        (_SERIES, " if is_in_order else 1", "", test_an_idle_member_of_a_pool_is_kept),
+        (_SERIES, "MIN_UNUSED_SUCCESSORS", "100", test_a_pool_that_started_in_order_and_never_wrote_is_kept),
+        (
+            (series._Successors, "supersede"),
+            "transaction.updated_ms <= self.earliest_ms and ",
+            "",
+            test_a_job_that_starts_again_at_a_low_number_keeps_its_new_ids,
+        ),
+        ((series._Successors, "add"), " if is_in_order else 1", "", test_an_idle_member_of_a_pool_is_kept),
         (_SHARD, "self.config.early_expiration_ms", "0", test_an_id_expires_only_after_the_minimum_idle_time),
         (_SHARD, "entry.pending is not None", "False", test_an_id_that_is_used_during_the_search_is_kept),
         (
