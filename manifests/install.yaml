@@ -5803,9 +5803,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5827,9 +5827,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
@@ -5846,9 +5846,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
 data:
   strandline.json: |
     {
@@ -6272,9 +6272,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6355,9 +6355,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6381,9 +6381,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6410,9 +6410,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6436,9 +6436,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.5.0"
+    helm.sh/chart: "strandline-0.6.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-1"
 spec:
@@ -6461,9 +6461,9 @@ spec:
         app.kubernetes.io/component: operator
         strandline.io/release: strandline
         app.kubernetes.io/part-of: strandline
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: "strandline-0.5.0"
+        helm.sh/chart: "strandline-0.6.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
@@ -6479,14 +6479,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "ghcr.io/strandline/strandline:0.5.0"
+          image: "ghcr.io/strandline/strandline:0.6.0"
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
             - name: DEPLOYMENT_NAME
               value: strandline-operator
             - name: STRANDLINE_OPERATOR_IMAGE
-              value: "ghcr.io/strandline/strandline:0.5.0"
+              value: "ghcr.io/strandline/strandline:0.6.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS
