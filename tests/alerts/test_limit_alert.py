@@ -16,6 +16,7 @@ RULES = Path(__file__).resolve().parents[2] / "charts" / "strandline" / "files" 
     [
         pytest.param("0.79x20", "0x20", [], id="below the threshold"),
         pytest.param("0.8x20", "1x20", ['{limit="groups"}'], id="at the threshold"),
+        pytest.param(" ".join(["0.81 0.79"] * 10), "1x20", ['{limit="groups"}'], id="around the threshold"),
         pytest.param("0.7x20", "1x20", ["{}"], id="no room for a failover"),
         pytest.param("0.9x3 0.6x17", "1x3 0x17", [], id="during a restart"),
     ],

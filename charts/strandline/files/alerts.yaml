@@ -561,8 +561,11 @@ groups:
           summary: "Share groups drop records at the delivery limit"
           description: "About {{ $value | humanize }} records were archived unprocessed in 15 minutes. They are not delivered again."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-share-group-drops-records
+      # Like the brokers' warning, the alert lasts down to 78%. Usage around 80% would otherwise keep restarting its timer.
       - alert: StrandlineLimitNearlyReached
-        expr: max by (namespace, limit) (strandline_limit_usage_ratio) >= 0.8 or on (namespace) max by (namespace) (strandline_problems{reason="LimitNearlyReached"}) > 0
+        expr: >-
+          max by (namespace, limit) (strandline_limit_usage_ratio >= 0.78 and max_over_time(strandline_limit_usage_ratio[1h]) >= 0.8)
+          or on (namespace) max by (namespace) (strandline_problems{reason="LimitNearlyReached"}) > 0
         for: 5m
         labels:
           severity: warning
