@@ -12,6 +12,9 @@ Two kinds of files count against `max_open_files`:
 The second kind, the *writers*, may use fifteen sixteenths of the limit. They get so much because a shortage of even one
 descriptor makes every append reopen its file when partitions are written round-robin.
 
+Most sealed segments are read once, for their upload. `mark_idle` and `evict_idle` drop the files that are no longer used,
+because the cache would otherwise fill up within hours, and then treat every roll as a shortage of descriptors.
+
 Files are never closed explicitly, because a response may still be sending from an evicted file (see `disk.File`). While
 responses hold too many files, `open_to_send` fails, so that descriptors remain for writes.
 
@@ -59,6 +62,7 @@ class FileCache:
         "_evictions",
         "_files",
         "_former_paths",
+        "_idle_paths",
         "_lock",
         "_newest_writer",
         "_pinned",
@@ -81,6 +85,8 @@ class FileCache:
         self.max_open_files = max_open_files
         # The cached files by path, least recently used first.
         self._files: OrderedDict[str, File] = OrderedDict()
+        # The paths that were cached at the last `mark_idle`, and have not been opened since.
+        self._idle_paths: set[str] = set()
         # Maps writers to their size at the last check, least recently checked first. A plain dict would be slow,
         # because finding its first entry scans all the slots that were deleted from the front.
         self._writers: OrderedDict[Writer, int] = OrderedDict()
@@ -101,6 +107,7 @@ class FileCache:
     def open(self, path: str) -> File:
         """Return the cached file, opening it if necessary. Raises FileNotFoundError, DiskError."""
         with self._lock:
+            self._idle_paths.discard(path)
             file = self._files.get(path)
             if file is not None:
                 self._files.move_to_end(path)
@@ -180,7 +187,8 @@ class FileCache:
         """
         if self.disk.open_files > self._send_limit and path not in self._files:
             with self._lock:
-                self._evict_down_to(0)
+                while self.disk.open_files > self._send_limit and len(self._files) > 1:
+                    self._files.popitem(last=False)
             if self.disk.open_files > self._send_limit:
                 raise DiskError(errno.EMFILE, "responses to slow consumers hold too many open files", path)
         return self.open(path)
@@ -198,6 +206,21 @@ class FileCache:
         with self._lock:
             self._evictions += 1
             self._files.pop(path, None)
+
+    def mark_idle(self) -> None:
+        """Regard each cached file as idle until it is opened again."""
+        with self._lock:
+            self._idle_paths = set(self._files)
+
+    def evict_idle(self, max_count: int) -> bool:
+        """Drop up to `max_count` idle files, and return whether more may remain."""
+        with self._lock:
+            for _ in range(max_count):
+                least_recent = next(iter(self._files), "")
+                if least_recent not in self._idle_paths:
+                    return False
+                del self._files[least_recent]
+        return True
 
     def forget(self, path: str) -> None:
         """Drop a file that is removed or renamed."""

@@ -75,8 +75,8 @@ class LogManager:
         self._disk = disk
         self._clock = clock
         self._root = root
-        self._files = FileCache(disk, max_open_files, whole_disk=True)
-        self.cold_reads = self._files.cold_reads
+        self.files = FileCache(disk, max_open_files, whole_disk=True)
+        self.cold_reads = self.files.cold_reads
         self._producer_expiration_ms = producer_expiration_ms
         self._in_background = in_background or (lambda job: job())
         self.clean_start = False
@@ -86,7 +86,7 @@ class LogManager:
         self.request_changes: Callable[[Log], object] | None = None
         """Schedules the file changes of the logs that are opened from now on. If None, the changes run inline."""
         self.spares = Spares(disk, root)
-        self.rings = RingFiles(self._files, root)
+        self.rings = RingFiles(self.files, root)
         self.catalog = Catalog()
         self.checkpoints = CheckpointFiles(disk, root, self.catalog)
         self.keeper = LogKeeper(self.checkpoints, self.rings)
@@ -228,7 +228,7 @@ class LogManager:
             clean=clean and not replay.had_token,
             recovery_point=record.closed_recovery_point or 0,
             start_offset=record.closed_start or 0,
-            files=self._files,
+            files=self.files,
             producer_expiration_ms=self._producer_expiration_ms,
             high_watermark=record.high_watermark or 0,
             names_synced=names_synced,

@@ -4,7 +4,8 @@ The broker calls `Upkeep.start` once, which schedules four independent jobs:
 
 - Fail the waiting requests that have timed out, and notice if the wall clock was set back.
 - Evict idempotent producers if all logs together remember too many of them.
-- *Sweep* the logs: delete the segments that retention has expired, roll old segments and expire idle producers.
+- *Sweep* the logs: delete the segments that retention has expired, roll old segments, expire idle producers and close
+  idle files.
 - Write the offset checkpoints, the files from which the next start learns offsets such as the high watermarks.
 """
 
@@ -38,6 +39,9 @@ _LOGS_PER_GROUP: Final = 16
 """How many logs a sweep handles before it lets other tasks use the event loop."""
 _SYNC_PAUSE_S: Final = 0.05
 """The pause after a group of logs that needed syncs, so that the syncs can keep up with the sweep."""
+_MIN_FILE_IDLE_S: Final = 120.0
+"""An unused file stays open for at least this long, however short the interval between sweeps is."""
+_FILES_PER_GROUP: Final = 200
 
 
 class Upkeep:
@@ -62,6 +66,7 @@ class Upkeep:
         self._expire_requests = expire
         self._clock = clock
         self._run_blocking = run_blocking
+        self._files_marked_at_s = clock.monotonic()
 
     def start(self, tasks: Tasks) -> None:
         """Schedule the jobs on `tasks`."""
@@ -78,6 +83,18 @@ class Upkeep:
         self._log_upkeep.evict_excess_producers()
 
     async def _sweep(self) -> None:
+        await self._apply_retention()
+        await self._close_idle_files()
+
+    async def _close_idle_files(self) -> None:
+        if self._clock.monotonic() - self._files_marked_at_s < _MIN_FILE_IDLE_S:
+            return
+        while self._logs.files.evict_idle(_FILES_PER_GROUP):  # noqa: ASYNC110 # it yields between groups
+            await asyncio.sleep(0)
+        self._logs.files.mark_idle()
+        self._files_marked_at_s = self._clock.monotonic()
+
+    async def _apply_retention(self) -> None:
         """Apply retention to all logs, and a second time to those for which the first time may have come too early.
 
         Batch headers can lack their largest timestamp. Before a segment that looks old is deleted, a thread must

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +59,24 @@ def test_offloaded_records_are_read_transparently(tmp_path: Path) -> None:
             assert leader.tiering.reader.segments.counters.bytes_read > 0
             await write(three, 100, 130)
             assert await read_all(three, leader) == texts(0, 130)
+
+    run(scenario())
+
+
+def test_the_files_of_uploaded_segments_do_not_stay_open(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        bucket = MemoryStore()
+        async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="125000") as three:
+            config = {name: value for name, value in CONFIG.items() if not name.startswith("local.")}
+            await three.made.create_topic(TOPIC, replicas=3, config=config)
+            await three.in_sync(3)
+            await write(three, 0, 100)
+            await until(lambda: len(segments(bucket)) > 3)
+            leader = three.leader()
+            assert len(leader.logs.files) > 3
+            await asyncio.sleep(380)
+            assert len(leader.logs.files) == 1
+            assert await read_all(three, leader) == texts(0, 100)
 
     run(scenario())
 

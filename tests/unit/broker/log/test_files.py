@@ -13,6 +13,7 @@ from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log import changes
 from strandline_broker.log.config import LogConfig
+from strandline_broker.log.files import FileCache
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
 from strandline_broker.seams.local_disk import LocalDisk, LocalFile
@@ -105,6 +106,34 @@ def test_slow_readers_leave_files_to_writers(tmp_path: Path) -> None:
         append(log)
     del answers, held
     assert all(whole(log) for log in opened)
+
+
+def cache_with_files(folder: Path, count: int) -> FileCache:
+    cache = FileCache(LocalDisk(folder), count, whole_disk=True)
+    for number in range(count):
+        (folder / str(number)).write_bytes(b"content")
+        cache.open(str(number))
+    return cache
+
+
+def test_only_idle_files_are_closed_and_a_response_keeps_its_file(tmp_path: Path) -> None:
+    cache = cache_with_files(tmp_path, 5)
+    sending = cache.open_to_send("4")
+    cache.mark_idle()
+    used = cache.open("0")
+    assert cache.evict_idle(3)
+    assert not cache.evict_idle(3)
+    assert len(cache) == 1
+    assert cache.disk.open_files == 2
+    assert cache.open("0") is used
+    assert sending.pread(7, 0) == cache.read("1", 7, 0) == b"content"
+
+
+def test_a_small_shortage_does_not_empty_a_full_cache(tmp_path: Path) -> None:
+    cache = cache_with_files(tmp_path, MOST)
+    held = [cache.disk.open("new", create=True) for _ in range(66)]
+    cache.open_to_send("new")
+    assert len(cache) == cache.disk.open_files - len(held) == MOST - 1
 
 
 def test_a_sync_waits_for_a_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:

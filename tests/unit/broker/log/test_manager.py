@@ -414,7 +414,7 @@ class TestManager:
         again = LogManager(disk, ManualClock(), max_open_files=20)
         again.open()
         assert len(logs_by_key(again)) == 60
-        assert len(again._files) <= 20
+        assert len(again.files) <= 20
         assert all(segment._file is None for log in again for segment in log.segments)
 
 
