@@ -65,8 +65,11 @@ class Changes:
     def note_event(self, event: dict[str, Any]) -> None:
         subject, count = event["involvedObject"], (event.get("series") or event).get("count", 1)
         title = f"{event.get('type')} {event.get('reason')} of {subject.get('kind')} {subject.get('name')}"
+        lines = {f"{title} (x{count}): {event.get('message')}": event.get("type") == "Warning"}
+        # The scheduler writes the final count of a series up to twelve minutes after its last occurrence.
+        observed = (event.get("series") or {}).get("lastObservedTime")
         self._note_new(
-            Kind.EVENT, event, {f"{title} (x{count}): {event.get('message')}": event.get("type") == "Warning"}
+            Kind.EVENT, event, lines, datetime.fromisoformat(observed).timestamp() if observed else None
         )
 
     def note_pod(self, pod: dict[str, Any]) -> None:
@@ -77,9 +80,15 @@ class Changes:
         ]
         self._note_new(Kind.POD, pod, dict.fromkeys(lines, True))
 
-    def _note_new(self, kind: Kind, resource: dict[str, Any], is_problem_by_line: dict[str, bool]) -> None:
+    def _note_new(
+        self,
+        kind: Kind,
+        resource: dict[str, Any],
+        is_problem_by_line: dict[str, bool],
+        at: float | None = None,
+    ) -> None:
         uid = resource["metadata"]["uid"]
         for line, is_problem in is_problem_by_line.items():
             if line not in self._lines_by_uid.get(uid, ()):
-                self._recorder.note(kind, line, is_problem=is_problem)
+                self._recorder.note(kind, line, is_problem=is_problem, at=at)
         self._lines_by_uid[uid] = set(is_problem_by_line)
