@@ -27,6 +27,7 @@ from tests.harness.tiered_trio import (
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.server import upkeep
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.formats.keys import SegmentName, parse_key
@@ -63,10 +64,12 @@ def test_offloaded_records_are_read_transparently(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_the_files_of_uploaded_segments_do_not_stay_open(tmp_path: Path) -> None:
+def test_the_files_of_uploaded_segments_do_not_stay_open(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(upkeep, "_MIN_FILE_IDLE_S", 10.0)
+
     async def scenario() -> None:
         bucket = MemoryStore()
-        async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="125000") as three:
+        async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="1000") as three:
             config = {name: value for name, value in CONFIG.items() if not name.startswith("local.")}
             await three.made.create_topic(TOPIC, replicas=3, config=config)
             await three.in_sync(3)
@@ -74,7 +77,7 @@ def test_the_files_of_uploaded_segments_do_not_stay_open(tmp_path: Path) -> None
             await until(lambda: len(segments(bucket)) > 3)
             leader = three.leader()
             assert len(leader.logs.files) > 3
-            await asyncio.sleep(380)
+            await asyncio.sleep(25)
             assert len(leader.logs.files) == 1
             assert await read_all(three, leader) == texts(0, 100)
 
