@@ -26,10 +26,11 @@ An entry of the offset map needs up to `ENTRY_BYTES` of memory: 80 bytes for the
 continues from there, as in Kafka. The worker also holds one chunk of input (or one batch, if that is larger) and its
 decompressed records.
 
-The child process runs this module at the lowest priority and exits after one cleaning, which frees its memory. It exchanges
-one JSON object per line over standard input and output. The requests are `{"build": job}` and then `{"write": sources}` for
-each group. A response is `{"result": ...}` or `{"error": kind, ...}` and includes the CPU seconds used so far. The child
-exits when its input is closed or its parent dies.
+The child process runs this module at the lowest priority. It is stopped after a large or failed cleaning, which frees its
+memory, and may be reused after a small one (`cleaner_process.py`). It exchanges one JSON object per line over standard
+input and output. The requests are `{"build": job}` and then `{"write": sources}` for each group. A response is
+`{"result": ...}` or `{"error": kind, ...}`, and includes the CPU seconds used since the previous response. The child exits
+when its input is closed or its parent dies.
 
 Source: Kafka `Cleaner` (LogCleaner.scala), `SkimpyOffsetMap`, `Throttler`.
 """
@@ -49,6 +50,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from strandline_broker.errors import DecodeError
+from strandline_broker.log.cleaner_process import SpareProcess, start_process, stop_process
 from strandline_broker.log.cleaner_records import (
     empty_batch,
     index_keys,
@@ -743,40 +745,45 @@ class Throttle:
                 self._sleep(ahead_s)
 
 
-_MODULE = "strandline_broker.log.cleaner_worker"
 #: The lowest scheduling priority, so that the child uses only CPU time that the broker does not need.
 _NICENESS = 19
-_EXIT_TIMEOUT_S = 10.0
+# A child is reused only after a cleaning within both limits, because Python rarely returns memory to the system.
+_SMALL_JOB_BYTES = 8 << 20
+_SMALL_JOB_KEYS = 50_000
 
 
 class ChildWorker:
     """A `Worker` that delegates to a child process."""
 
-    def __init__(self, disk: LocalDisk) -> None:
+    def __init__(self, disk: LocalDisk, spare: SpareProcess | None = None) -> None:
+        """With `spare`, the worker takes its child from there, and returns it after a small cleaning."""
         self._disk = disk
+        self._spare = spare
+        self._is_reusable = False
         self._process: subprocess.Popen[str] | None = None
         self._cancelled = False
         self._directory = ""
         self.cpu_s = 0.0
-        """CPU time that the child has used so far."""
+        """CPU time that the child has used for this cleaning."""
 
     def build(self, job: Job) -> Mapped:
-        """Start the child and let it build the offset map."""
+        """Let a spare or a new child build the offset map."""
         self._directory = job.directory
-        self._process = subprocess.Popen(  # noqa: S603 # our own interpreter and module
-            [sys.executable, "-P", "-m", _MODULE, self._disk.root, str(os.getpid())],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        return Mapped(**self._request({"build": asdict(job)}))
+        spare_process = self._spare.take() if self._spare is not None else None
+        self._process = spare_process or start_process(self._disk.root)
+        mapped = Mapped(**self._request({"build": asdict(job)}))
+        job_bytes = sum(source.size for source in job.sources)
+        self._is_reusable = job_bytes <= _SMALL_JOB_BYTES and mapped.keys <= _SMALL_JOB_KEYS
+        return mapped
 
     def write(self, group: Group) -> Cleaned:
         """Let the child write a replacement."""
         try:
             return Cleaned(**self._request({"write": [asdict(source) for source in group.sources]}))
-        except CleaningAborted:
-            self._discard(group)
+        except Exception as error:
+            self._is_reusable = False
+            if isinstance(error, CleaningAborted):
+                self._discard(group)
             raise
 
     def _request(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -805,7 +812,7 @@ class ChildWorker:
                 raise CleaningAborted
             raise ChildDied(f"the cleaner process exited with code {code}")
         response = json.loads(line)
-        self.cpu_s = response["cpu_s"]
+        self.cpu_s += response["cpu_s"]
         if "error" in response:
             raise _to_exception(response)
         result: dict[str, Any] = response["result"]
@@ -825,23 +832,14 @@ class ChildWorker:
             process.kill()
 
     def close(self) -> None:
-        """Close the child's input and wait for it to exit, killing it after a timeout."""
-        process = self._process
+        """Keep the child for the next cleaning, or stop it."""
+        process, self._process = self._process, None
         if process is None:
             return
-        assert process.stdin is not None
-        assert process.stdout is not None
-        try:
-            process.stdin.close()
-        except BrokenPipeError:
-            pass  # the child has already exited
-        try:
-            process.wait(_EXIT_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-        process.stdout.close()
-        self._process = None
+        if self._spare is not None and self._is_reusable and not self._cancelled:
+            self._spare.keep(process)
+        else:
+            stop_process(process)
 
 
 class ChildDied(OSError):  # noqa: N818 # named for the condition
@@ -878,13 +876,15 @@ def _serve(root: str, parent: int, requests: TextIO, responses: TextIO) -> None:
             os._exit(1)  # the parent has died
 
     worker = InlineWorker(LocalDisk(root), check=check)
+    reported_cpu_s = 0.0
     for line in requests:
         response: dict[str, Any]
         try:
             response = {"result": asdict(_handle_request(worker, json.loads(line)))}
         except Exception as error:  # noqa: BLE001 # the parent raises it
             response = _to_error_response(error)
-        response["cpu_s"] = time.process_time()
+        response["cpu_s"] = time.process_time() - reported_cpu_s
+        reported_cpu_s += response["cpu_s"]
         responses.write(json.dumps(response) + "\n")
         responses.flush()
 

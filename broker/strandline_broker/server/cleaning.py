@@ -18,6 +18,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
+from strandline_broker.log.cleaner_process import SpareProcess
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.early_seals import seal_largest
 from strandline_broker.log.verify import verify_range
@@ -61,6 +62,7 @@ class CleaningService:
         self._disk = disk
         self._replicas = replicas
         self._executor = threads.pool("log-cleaner")
+        self._spare = SpareProcess()
         self.cleaner = LogCleaner(
             logs,
             clock,
@@ -78,7 +80,7 @@ class CleaningService:
             high_watermark_of=replicas.high_watermark_of,
             removal_limit_of=self._removal_limit_of,
             verify=lambda log, end_offset: verify_range(log, 0, end_offset, self._executor),
-            on_idle=self._seal_coordinator_log,
+            on_idle=self._on_idle,
         )
         self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
 
@@ -86,14 +88,23 @@ class CleaningService:
         """Stop the cleaner and wait for it. It does not touch any log afterwards."""
         self.cleaner.stop()
         await self._task
+        if self._spare.exists:
+            await asyncio.get_running_loop().run_in_executor(self._executor, self._spare.stop)
         self._executor.shutdown()
+
+    def _on_idle(self) -> None:
+        if self._spare.has_expired:
+            self._executor.submit(self._spare.stop)
+        self._seal_coordinator_log()
 
     def _seal_coordinator_log(self) -> None:
         logs = (partition.log for partition in self._replicas if partition.topic in INTERNAL_TOPICS)
         seal_largest(logs, self._clock.now_ms())
 
     def _make_worker(self) -> Worker:
-        return ChildWorker(self._disk) if isinstance(self._disk, LocalDisk) else InlineWorker(self._disk)
+        if isinstance(self._disk, LocalDisk):
+            return ChildWorker(self._disk, self._spare)
+        return InlineWorker(self._disk)
 
     def _removal_limit_of(self, log: Log) -> RemovalLimit:
         """Return the lower of the replicas' limit and the bucket's limit, or 0 for a log without a partition."""
