@@ -131,8 +131,10 @@ def _print_spikes(recording: Recording, spikes: list[Spike]) -> None:
         f"\nSPIKES: in {len(spikes)} intervals of {panels.LATENCY_INTERVAL_S} s, a client exceeded {_SPIKE_FACTOR} times "
         f"its median maximum. Up to {_MAX_SPIKES} of the highest follow, with each panel's highest value meanwhile."
     )
-    _print_row("", ("ms", "point age s", *_SPIKE_COLUMNS, "measuring"))
-    columns = [panel.curves(recording).values() for panel in _SPIKE_COLUMNS.values()]
+    _print_row("", ("ms", "point age s", *_SPIKE_COLUMNS, "stolen", "measuring"))
+    columns = [list(panel.curves(recording).values()) for panel in _SPIKE_COLUMNS.values()]
+    # The cores that the hypervisor gave to other machines.
+    columns.append([panels.MACHINE_CPU.curves(recording).get("steal", {})])
     for spike in sorted(spikes[:_MAX_SPIKES], key=lambda spike: spike.began):
         began, ended = spike.began, spike.began + spike.latency_ms / 1000
         measuring = ", ".join(
