@@ -61,23 +61,40 @@ def age_s(pid: int) -> float:
 
 
 def tree(pid: int) -> list[int]:
-    """Return the process and all its descendants."""
+    """Return the process and its lasting descendants. A log cleaner comes and goes, so it counts as part of its broker."""
+    children = _children_by_parent()
+    members = [pid]
+    for member in members:  # the list grows during this breadth-first walk
+        members.extend(children.get(member, ()))
+    return [member for member in members if not _is_cleaner(member)]
+
+
+def _children_by_parent() -> dict[int, list[int]]:
     children: dict[int, list[int]] = {}
     for entry in _PROC.iterdir():
         if entry.name.isdigit() and (found := _stat(int(entry.name))) is not None:
             children.setdefault(found.parent, []).append(int(entry.name))
-    members = [pid]
-    for member in members:  # the list grows during this breadth-first walk
-        members.extend(children.get(member, ()))
-    return members
+    return children
+
+
+def _cleaners(pids: list[int]) -> list[int]:
+    children = _children_by_parent()
+    return [child for pid in pids for child in children.get(pid, ()) if _is_cleaner(child)]
+
+
+def _is_cleaner(pid: int) -> bool:
+    try:
+        return b"strandline_broker.log.cleaner_worker" in (_PROC / str(pid) / "cmdline").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def cpu_s(pids: list[int]) -> float:
-    """Return the user and system seconds of the processes and their exited children, to one clock tick.
+    """Return the user and system seconds of the processes, their log cleaners and their exited children, to one clock tick.
 
     Raises ProcessLookupError if one of the processes has exited.
     """
-    ticks = 0
+    ticks = sum(stat.cpu_ticks for stat in map(_stat, _cleaners(pids)) if stat is not None)
     for pid in pids:
         found = _stat(pid)
         if found is None:
@@ -113,9 +130,9 @@ def machine_cpu_s() -> float:
 
 
 def memory(pids: list[int]) -> Memory:
-    """Return the total resident memory of the processes, from smaps_rollup."""
+    """Return the total resident memory of the processes and their log cleaners, from smaps_rollup."""
     rss = pss = 0
-    for pid in pids:
+    for pid in (*pids, *_cleaners(pids)):
         for line in (_PROC / str(pid) / "smaps_rollup").read_text().splitlines():
             if line.startswith("Rss:"):
                 rss += int(line.split()[1]) * 1024
