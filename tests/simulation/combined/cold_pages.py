@@ -10,6 +10,7 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.simulation.combined.feature import Action, Draft, Feature
 
 from strandline_broker.log.segment import Segment
+from strandline_broker.server import upkeep
 
 if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
@@ -34,7 +35,7 @@ class ColdPages(Feature):
             draft.add_step(rng, "evict-pages", {"times": rng.randint(1, 20), "seed": rng.randrange(1 << 30)})
 
     def patches(self) -> list[Patch]:
-        """Count the loads, and observe the reads that wait."""
+        """Count the loads, and observe the reads that wait. Each sweep closes the idle files, which readers reopen."""
         load, note_access = SimDisk.load, SimDisk._note_cold_access
 
         def counted_load(disk: SimDisk, path: str, offset: int, length: int) -> None:
@@ -46,7 +47,11 @@ class ColdPages(Feature):
             if disk.cold_on_loop:
                 self._check_wait(disk, *disk.cold_on_loop.pop())
 
-        return [(SimDisk, "load", counted_load), (SimDisk, "_note_cold_access", checked_access)]
+        return [
+            (SimDisk, "load", counted_load),
+            (SimDisk, "_note_cold_access", checked_access),
+            (upkeep, "_MIN_FILE_IDLE_S", 0.0),
+        ]
 
     def _check_wait(self, disk: SimDisk, path: str, callers: list[str]) -> None:
         brokers = [node.broker for node in self.world.cluster.nodes if node.disk is disk and node.broker]

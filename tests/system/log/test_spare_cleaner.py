@@ -4,11 +4,12 @@ from contextlib import closing
 
 import psutil
 import pytest
+from tests.harness.in_process import cluster, run_on_real_time, running, until
 from tests.harness.log.cleaner_support import COMPACT, clean, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 from tests.harness.log.transactions import visible
 
-from strandline_broker.log import cleaner_worker
+from strandline_broker.log import cleaner_process, cleaner_worker
 from strandline_broker.log.cleaner_process import SpareProcess
 from strandline_broker.log.cleaner_worker import ChildWorker
 from strandline_broker.log.log import Log
@@ -85,3 +86,15 @@ def test_the_child_exits_after_a_failure(volume):
         with pytest.raises(OSError, match="No such file"):
             write()
     assert not volume.spare.exists
+
+
+def test_a_broker_stops_its_idle_child(tmp_path, monkeypatch):
+    monkeypatch.setattr(cleaner_process, "_MAX_IDLE_S", 0.0)
+    child = cleaner_process.start_process(str(tmp_path))
+
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made, log_cleaner_backoff_ms="100") as broker:
+            broker.cleaning._spare.keep(child)
+            await until(lambda: child.returncode == 0)
+
+    run_on_real_time(scenario())
