@@ -5,7 +5,7 @@
 | stopped cleanly | serve all acknowledged records |
 | lost its power | reject the volume and change no file, because it cannot replay the ring |
 | then started once and stopped cleanly | serve all acknowledged records |
-| then got a bucket, and stopped cleanly | reject the volume and change no file, because the bucket may have merged objects |
+| then got a bucket, and stopped cleanly | reject the volume and change no file, because objects may be merged |
 """
 
 from __future__ import annotations
