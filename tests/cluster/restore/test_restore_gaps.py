@@ -5,6 +5,7 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
+from tests.harness.doubles.memory_store import DatedCopy
 from tests.harness.in_process import run
 from tests.harness.points.cluster import source
 from tests.harness.points.lagging_bucket import check_restores
@@ -13,6 +14,7 @@ from tests.harness.txn.cluster import leader_of
 from strandline_tiered.formats.keys import ManifestName, TopicManifestName, parse_key
 from strandline_tiered.formats.manifest import Spilled, apply
 from strandline_tiered.formats.manifest_format import encode_manifest, make_page
+from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.formats.topic_manifest import decode_topic_manifest, encode_topic_manifest
 from strandline_tiered.restore.cluster_reader import read_cluster
 
@@ -209,6 +211,28 @@ def test_only_time_that_passed_after_a_point_expires_it(tmp_path, is_named_ahead
             for keys, manifest in shifted:
                 ahead = replace(manifest, written_at_ms=manifest.written_at_ms + DAY_MS)
                 bucket.objects[keys.key(manifest.name)] = encode_manifest(ahead)
+            assert (await cluster.restore(bucket)).status["phase"] == phase
+
+    run(test())
+
+
+@pytest.mark.parametrize(
+    ("bucket_lead_ms", "phase"),
+    [(0, "Completed"), (-1000, "Completed"), (DAY_MS, "Stalled"), (-DAY_MS, "Stalled")],
+    ids=["only the leader is ahead", "whole seconds", "source that ran on", "bucket that is behind"],
+)
+def test_the_time_of_the_bucket_can_contradict_a_late_manifest(tmp_path, bucket_lead_ms, phase):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await one_object_each(cluster, b"0")
+            await cluster.take_point()
+            point = await load_newest_point(cluster.memory, cluster.cluster_id)
+            await cluster.write("t", b"1")
+            await upload(cluster)
+            keys, manifest = await stored(cluster, cluster.memory)
+            bucket = DatedCopy(cluster.memory.objects, point.taken_at_ms + bucket_lead_ms)
+            ahead = replace(manifest, written_at_ms=manifest.written_at_ms + DAY_MS)
+            bucket.objects[keys.key(manifest.name)] = encode_manifest(ahead)
             assert (await cluster.restore(bucket)).status["phase"] == phase
 
     run(test())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 
 from strandline_tiered.stores.object_store import (
     Content,
@@ -74,3 +74,16 @@ class ShortKeyStore(MemoryStore):
         if max(map(len, key.split("/"))) > 255:
             raise InvalidKey(key)
         return await super().put(key, content, if_absent=if_absent)
+
+
+class DatedCopy(MemoryStore):
+    """A copy of a bucket, which reports the time of the copy as the modification time of every object."""
+
+    def __init__(self, objects: Mapping[str, bytes], copied_at_ms: int) -> None:
+        super().__init__()
+        self.objects.update(objects)
+        self._copied_at_ms = copied_at_ms
+
+    async def head(self, key: str) -> ObjectInfo:
+        """See `ObjectStore.head`."""
+        return ObjectInfo(key, len(self._find(key)), self._copied_at_ms)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.doubles.memory_store import DatedCopy, MemoryStore
 from tests.harness.group_requests import committed
 from tests.harness.in_process import run
 from tests.harness.points.cluster import restore
@@ -156,8 +156,7 @@ class Points(Feature):
         """Keep the bucket as it is now. The schedule continues, as if this were another history."""
         await self.world.cluster.accepts_changes.wait()
         self._as_of_ms = (EPOCH_MS // 1000 + int(self.world.cluster.loop.time()) + 1) * 1000
-        self._bucket = MemoryStore()
-        self._bucket.objects.update(self.world.tiers.ledger.bucket.objects)
+        self._bucket = DatedCopy(self.world.tiers.ledger.bucket.objects, self._as_of_ms)
         self._cluster_id = UUID(self.world.cluster._state().cluster_id)
         keys = map(parse_key, self.world.tiers.ledger.bucket._written)
         self._described_topics = {key.topic.topic_id for key in keys if key and key.partition is None}

@@ -40,6 +40,8 @@ from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
 
 READS_AT_ONCE = 16
+_MAX_BUCKET_SKEW_MS = 30_000
+"""How far a bucket's correct modification time may be behind a broker's clock."""
 
 
 class AtPoint(NamedTuple):
@@ -244,9 +246,26 @@ async def write_after_expiry(
     cuts = (await load_parts(store, cluster_id, point)).cuts
     late_manifests.sort(key=lambda late: late.manifest.written_at_ms, reverse=True)
     for late in late_manifests:
-        if await _proves_late_write(store, point, cuts, late):
+        if await _proves_late_write(store, point, cuts, late) and not await _arrived_in_time(
+            store, point, late
+        ):
             return late.manifest.written_at_ms
     return None
+
+
+async def _arrived_in_time(store: ObjectStore, point: Point, late: _LateManifest) -> bool:
+    """Whether the bucket's own clock shows that the manifest was written during the point's lifetime.
+
+    A broker that has just started uses its machine's clock until it has read another one. A copy of the bucket only has
+    later times, so it cannot make an outdated point look current.
+    """
+    try:
+        modified_ms = (await store.head(late.keys.key(late.manifest.name))).modified_ms
+    except NoSuchObject:
+        return False
+    if modified_ms is None:
+        return False
+    return point.taken_at_ms - _MAX_BUCKET_SKEW_MS <= modified_ms <= point.expires_at_ms
 
 
 async def _proves_late_write(
