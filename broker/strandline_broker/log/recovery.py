@@ -36,7 +36,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_right
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import merge
 from itertools import groupby, pairwise
 from operator import attrgetter
@@ -276,14 +276,31 @@ class _Loader:
             if lacks_start:
                 self._replace_missing_start(start_offset)
         if self.segments and self.segments[-1].next_offset < start_offset:
-            logger.warning(
-                "%s ends at %d, below its start %d; resetting the log to its start offset",
-                self.directory,
-                self.segments[-1].next_offset,
-                start_offset,
-            )
-            self._remove_segments(0)
+            self._skip_to_start()
         self._ensure_segment(start_offset)
+
+    def _skip_to_start(self) -> None:
+        """Remove the segments of a log that ends below its local start, such as an older copy of the directory."""
+        start_offset, end_offset = self.start_offset, self.segments[-1].next_offset
+        logger.warning(
+            "%s ends at %d, below its start %d; resetting the log to its start offset",
+            self.directory,
+            end_offset,
+            start_offset,
+        )
+        if start_offset not in self.snapshots:
+            # The log lacks the producers of the skipped records. Without epochs it counts as uninitialized, so a leader
+            # sends that state. The epochs go first, because only the segments would show the skip after a crash.
+            EPOCHS.write(self.disk, self.directory, [])
+            self.evidence = replace(self.evidence, epochs=EPOCHS.read(self.disk, self.directory))
+            self.epoch_changes.clear()
+            tier_start = self.decision.bounds.tier_start
+            has_offloaded = tier_start is not None and tier_start < start_offset
+            if has_offloaded and end_offset < self.report.recovery_point:
+                # The replica must not lead without that state, even if all its records are in the bucket.
+                self.report.end_offset = start_offset
+                self.report.note_unknown_loss(f"its segments end at {end_offset}")
+        self._remove_segments(0)
 
     def _segment(self, base_offset: int) -> Segment:
         return Segment(

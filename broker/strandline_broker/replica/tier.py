@@ -211,12 +211,20 @@ class PartitionTier:
         """The tier state to send to a follower that must restart its log."""
         return self.follower_update._replace(start=self.start)
 
-    def has_moved(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool = False) -> bool:
-        """On the leader, return whether a follower must discard its log and restart it at a later offset.
+    def has_moved(
+        self,
+        fetch_offset: int,
+        last_fetched_epoch: int,
+        *,
+        is_added: bool = False,
+        is_uninitialized: bool = False,
+    ) -> bool:
+        """On the leader, return whether a follower must discard its log and restart it at another offset.
 
         That is necessary if the leader has offloaded the records at `fetch_offset`. It is also worthwhile if the
         follower can skip many records that are in the bucket. A negative `last_fetched_epoch` means that the follower
-        knows no leader epoch. `is_added` means that a reassignment is adding the follower.
+        knows no leader epoch. `is_added` means that a reassignment is adding the follower. `is_uninitialized` means that
+        the follower knows no epoch and cannot be elected, so it may also be sent back to an earlier offset.
 
         This may call `on_new_replica` to have a start offset prepared. Until that offset is ready, this raises
         KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
@@ -232,7 +240,8 @@ class PartitionTier:
             return False
         if log.config.compact and self.is_fully_local:
             return False
-        if not self._needs_new_start(fetch_offset, last_fetched_epoch, is_added=is_added):
+        lacks_state = is_uninitialized and fetch_offset > self.log_start
+        if not lacks_state and not self._needs_new_start(fetch_offset, last_fetched_epoch, is_added=is_added):
             return False
         if self.on_new_replica is None:
             return True
@@ -241,6 +250,8 @@ class PartitionTier:
             raise KafkaError(
                 ErrorCode.UNKNOWN_LEADER_EPOCH, "the start offset for new replicas is not ready yet"
             )
+        if lacks_state and self.start is None:
+            return True  # the follower waits until it can read the state from the bucket
         return self._must_move_to_start(fetch_offset, has_epoch=last_fetched_epoch >= 0)
 
     def _must_move_to_start(self, fetch_offset: int, *, has_epoch: bool) -> bool:

@@ -636,6 +636,7 @@ class ReplicaFetchHandler:
             target.fetch_offset,
             target.last_fetched_epoch,
             is_added=leadership is not None and replica_id in leadership.state.adding,
+            is_uninitialized=target.last_fetched_epoch < 0 and not _is_eligible(partition, replica_id),
         ):
             raise KafkaError(ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE)
         if not log.start_offset <= target.fetch_offset <= log.end_offset:
@@ -652,11 +653,14 @@ def _would_skip_records(partition: Partition, target: FetchTarget, replica_id: i
     leadership = partition.leadership
     if leadership is None or partition.tier is not None or target.fetch_offset <= partition.log.start_offset:
         return False
-    if leadership.counts(replica_id):
-        return False
-    if any(ref.broker_id == replica_id for ref in leadership.state.elr):
-        return False
-    return replica_id not in leadership.followers
+    return not _is_eligible(partition, replica_id) and replica_id not in leadership.followers
+
+
+def _is_eligible(partition: Partition, replica_id: int) -> bool:
+    """Return whether a follower may be in the ISR or the ELR of a partition that this broker leads."""
+    leadership = partition.leadership
+    assert leadership is not None
+    return leadership.counts(replica_id) or any(ref.broker_id == replica_id for ref in leadership.state.elr)
 
 
 def _is_caught_up(target: FetchTarget, partition: Partition) -> bool:

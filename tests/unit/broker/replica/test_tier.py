@@ -283,3 +283,12 @@ def test_without_a_manifest_only_replicas_that_are_added_wait() -> None:
     assert len(asked) == 2
     tier.start = None
     assert not tier.has_moved(20, -1, is_added=True), "nothing is better than to copy what is here"
+
+
+@pytest.mark.parametrize("start", [TierStart(20, ((1, 0),), b""), None], ids=["sent", "only in the bucket"])
+@pytest.mark.parametrize("fetch_offset", [20, 30, 110])
+def test_an_uninitialized_follower_never_skips_records_without_their_state(fetch_offset, start) -> None:
+    tier = followed()
+    tier.clear_leader_state()
+    tier.on_new_replica, tier.start = lambda: True, start
+    assert tier.has_moved(fetch_offset, -1, is_uninitialized=True)
