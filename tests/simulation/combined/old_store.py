@@ -193,8 +193,9 @@ class OldStore(LastingFeature):
         while True:
             while not cluster.is_stopped:
                 await asyncio.sleep(_POLL_S)
-            await asyncio.gather(*(node.stop() for node in cluster.nodes))
+            # A recovery may interrupt the suspension during a stop, and start brokers that must then stop again.
             while cluster.is_stopped:
+                await asyncio.gather(*(node.stop() for node in cluster.nodes))
                 await asyncio.sleep(_POLL_S)
             for node in cluster.nodes:
                 node.start()
