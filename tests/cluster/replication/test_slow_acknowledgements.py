@@ -31,6 +31,20 @@ def test_the_leader_and_the_follower_are_named_until_the_fault_ends(sickness, ca
     run_timed(scenario, brokers=2, interval_s=1.0)
 
 
+def test_restarts_of_a_peer_do_not_prolong_the_report():
+    async def scenario(timed):
+        peer = timed.nodes[1]
+        with sick("volume-500ms", *timed.nodes):
+            await timed.until(lambda: 0 in timed.slow_acknowledgements(), 60, "the report")
+        for _ in range(4):
+            await peer.stop()
+            peer.start()
+            await asyncio.sleep(19)
+        assert timed.slow_acknowledgements() == {}
+
+    run_timed(scenario, brokers=2, min_isr=1, interval_s=1.0)
+
+
 async def exceed_a_quota(timed):
     await Admin(timed.new_client("admin")).limit_producers(200.0)  # Every window still has a write.
     await asyncio.sleep(60)

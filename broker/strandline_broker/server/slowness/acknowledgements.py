@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 WINDOW_S: Final = 10.0
 _SLOW_SHARE: Final = 0.1
+_SLOW_BLOCKED_S: Final = _SLOW_SHARE * WINDOW_S
 _SLOW_WINDOWS: Final = 4
 _KEPT_WINDOWS: Final = 6
 
@@ -82,6 +83,12 @@ class WriteCounter:
         return self._own_id
 
 
+def is_slow_window(writes: Writes, blocked_s: float) -> bool:
+    """Return whether a window is slow. In it, long delays of the event loop have added up to `blocked_s`."""
+    has_slow_writes = writes.slow_by_replica.total() >= _SLOW_SHARE * writes.count
+    return writes.count > 0 and (has_slow_writes or blocked_s >= _SLOW_BLOCKED_S)
+
+
 class AcknowledgementReport:
     """Raises and ends the problem of one broker."""
 
@@ -95,9 +102,8 @@ class AcknowledgementReport:
         self, writes: Writes, blocked_s: float, own: Vitals, peer_causes: Mapping[int, SlowCause | None]
     ) -> None:
         """Judge a window in which long delays of the event loop have added up to `blocked_s`."""
-        has_slow_writes = writes.slow_by_replica.total() >= _SLOW_SHARE * writes.count
-        was_blocked = blocked_s >= _SLOW_SHARE * WINDOW_S
-        if writes.count and (has_slow_writes or was_blocked):
+        if is_slow_window(writes, blocked_s):
+            was_blocked = blocked_s >= _SLOW_BLOCKED_S
             self._causes.append(self._cause(writes, own, peer_causes, was_blocked=was_blocked))
         else:
             self._causes.append(None)

@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.metrics import Durations
 from strandline_broker.replica.write_waits import SLOW_WRITE_S
-from strandline_broker.server.slowness.acknowledgements import WINDOW_S, AcknowledgementReport, WriteCounter
+from strandline_broker.server.slowness.acknowledgements import (
+    WINDOW_S,
+    AcknowledgementReport,
+    WriteCounter,
+    is_slow_window,
+)
 from strandline_broker.server.slowness.headroom_meter import HeadroomMeter
 from strandline_broker.server.slowness.peers import PeerHistory, Recent, judge
 from strandline_broker.server.slowness.probes import Prober, decode_sender, encode_response
@@ -132,8 +137,9 @@ class SlownessWatch:
             self._blocked_s = 0.0
             await asyncio.sleep(WINDOW_S)
             writes = self._writes.take(partition for _, partition in self._manager.table.led())
-            if incarnations != self._peer_incarnations():
-                continue  # Writes are expected to wait when a peer starts or stops.
+            # Writes are expected to wait when a peer starts or stops. A fast window still helps to end the problem.
+            if incarnations != self._peer_incarnations() and is_slow_window(writes, self._blocked_s):
+                continue
             peer_causes = {
                 broker_id: prober.history.verdict or prober.history.slow_part
                 for broker_id, prober in self._probers.items()
