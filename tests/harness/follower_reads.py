@@ -169,7 +169,7 @@ async def follower_stops(zone):
     parked = await zone.park()
     stopping = asyncio.create_task(zone.three.stop(zone.follower_id))
     await zone.assert_woken(parked, 0.1)
-    await asyncio.sleep(0.5)
+    await asyncio.sleep(2.5)
     assert zone.follower.server.metrics.closed["shutdown"] == 0, "the follower has not waited"
     zone.assert_sent_back(await zone.fetch(zone.at_follower, END))
     assert values(await zone.fetch(zone.at_leader, 0)), "a redirect to a stopping follower"

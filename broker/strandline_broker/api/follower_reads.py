@@ -53,8 +53,9 @@ OVERDUE_S: Final = 2.0
 """How late the leader's response may be, on a follower that would not learn of its removal from the ISR."""
 OVERDUE_WITH_STORE_S: Final = 15.0
 """The same on a follower whose view is current. This outlasts a failover, so that no consumer is sent to a dead leader."""
-STOP_NOTICE_S: Final = 1.0
-"""How long a stopping follower sends consumers back before it closes their connections."""
+STOP_NOTICE_S: Final = 3.0
+"""How long a stopping follower sends consumers back before it closes their connections. A consumer that is busy for
+longer misses the redirect, and may wait for its connection timeout at the address of the former pod."""
 
 _ERRORS_OF_ONE_REPLICA: Final = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
