@@ -109,6 +109,8 @@ class Decision:
     """Whether the local start lies below every segment file."""
     may_have_offloaded: bool
     """Whether the log counts as untiered, although weak evidence suggests that earlier records are in the bucket."""
+    is_outdated: bool
+    """Whether only the broker's checkpoint has the local start, as after the restore of an older directory."""
     warnings: tuple[str, ...]
     """One message for each file that is lost or contradicted."""
 
@@ -160,10 +162,13 @@ def decide(evidence: Evidence) -> Decision:
 
     guarded_ranges = _guarded_ranges(evidence, local_start) if tier_start is not None else ()
     bounds = Bounds(local_start, tier_start, guarded_ranges)
+    has_earlier_epochs = _has_epochs_below(evidence, min(local_start, first_base))
+    is_outdated = _predates_checkpoint(evidence, local_start)
     return Decision(
         bounds,
         lacks_first_segment=local_start < first_base,
-        may_have_offloaded=tier_start is None and _has_epochs_below(evidence, min(local_start, first_base)),
+        may_have_offloaded=tier_start is None and (has_earlier_epochs or is_outdated),
+        is_outdated=is_outdated,
         warnings=_warnings(evidence, bounds),
     )
 
@@ -230,6 +235,15 @@ def _guarded_ranges(evidence: Evidence, local_start: int) -> GuardedRanges:
     if not evidence.guarded_ranges.exists and evidence.tier_start.state is FileState.UNCHECKED:
         return ()  # the versions without checksums had no guarded ranges
     return ((local_start, LONG_MAX),)  # the file is lost, so guard all local records
+
+
+def _predates_checkpoint(evidence: Evidence, local_start: int) -> bool:
+    """Return whether the local start comes from the checkpoint, and neither its own file nor the epochs confirm it.
+
+    Such a directory cannot show whether the records below the local start were deleted or offloaded.
+    """
+    own_start = max(evidence.local_start.value or 0, evidence.first_epoch_start or 0)
+    return local_start == evidence.last_run.checkpointed_start and own_start < local_start
 
 
 def _has_epochs_below(evidence: Evidence, offset: int) -> bool:

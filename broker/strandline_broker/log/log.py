@@ -1534,7 +1534,7 @@ class Log:
         The producer state goes first. A crash in between leaves a log without epochs, which counts as uninitialized and is
         reset again.
         """
-        if not epochs:
+        if not epochs and not producers:
             return
         self.producers.load(producers, offset)
         self.snapshots.write_required(offset, encode_snapshot(self.producers))

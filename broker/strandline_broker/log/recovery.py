@@ -277,6 +277,8 @@ class _Loader:
                 self._replace_missing_start(start_offset)
         if self.segments and self.segments[-1].next_offset < start_offset:
             self._skip_to_start()
+        elif self._has_offloaded and start_offset not in self.snapshots:
+            self._handle_missing_snapshot()
         self._ensure_segment(start_offset)
 
     def _skip_to_start(self) -> None:
@@ -289,18 +291,39 @@ class _Loader:
             start_offset,
         )
         if start_offset not in self.snapshots:
-            # The log lacks the producers of the skipped records. Without epochs it counts as uninitialized, so a leader
-            # sends that state. The epochs go first, because only the segments would show the skip after a crash.
-            EPOCHS.write(self.disk, self.directory, [])
-            self.evidence = replace(self.evidence, epochs=EPOCHS.read(self.disk, self.directory))
-            self.epoch_changes.clear()
-            tier_start = self.decision.bounds.tier_start
-            has_offloaded = tier_start is not None and tier_start < start_offset
-            if has_offloaded and end_offset < self.report.recovery_point:
-                # The replica must not lead without that state, even if all its records are in the bucket.
-                self.report.end_offset = start_offset
-                self.report.note_unknown_loss(f"its segments end at {end_offset}")
+            # The epochs go first, because only the segments would show the skip after a crash.
+            self._drop_epochs()
+            if self._has_offloaded and end_offset < self.report.recovery_point:
+                self._note_lost_producers(f"its segments end at {end_offset}")
         self._remove_segments(0)
+
+    def _handle_missing_snapshot(self) -> None:
+        """Handle a log that has offloaded records, but no producer snapshot at its local start."""
+        last_run = self.evidence.last_run
+        if not self.segments:
+            self._drop_epochs()
+            if last_run.clean:  # otherwise a crash may have interrupted a reset
+                self._note_lost_producers("its segments and its producer snapshot are missing")
+        is_empty = not any(segment.size for segment in self.segments)
+        if is_empty and self.decision.is_outdated and not self.evidence.epochs.value:
+            # A crash has followed `_skip_to_start`, possibly before the checkpoint recorded the loss.
+            self._note_lost_producers("it has skipped records that are in the bucket")
+
+    @property
+    def _has_offloaded(self) -> bool:
+        tier_start = self.decision.bounds.tier_start
+        return tier_start is not None and tier_start < self.start_offset
+
+    def _drop_epochs(self) -> None:
+        """Make the log count as uninitialized, so that a leader sends the producers of the earlier records."""
+        EPOCHS.write(self.disk, self.directory, [])
+        self.evidence = replace(self.evidence, epochs=EPOCHS.read(self.disk, self.directory))
+        self.epoch_changes.clear()
+
+    def _note_lost_producers(self, reason: str) -> None:
+        """Make an empty log count as lost. It must not lead without its producers, even if the bucket has all records."""
+        self.report.end_offset = self.start_offset
+        self.report.note_unknown_loss(reason)
 
     def _segment(self, base_offset: int) -> Segment:
         return Segment(

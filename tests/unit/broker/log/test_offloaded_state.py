@@ -1,0 +1,97 @@
+"""A log that has offloaded its records keeps their producers and their log start, or counts as lost."""
+
+import contextlib
+import itertools
+from uuid import UUID
+
+import pytest
+from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
+from tests.harness.log.support import NOW_MS, append, make_batch
+from tests.harness.manual_clock import ManualClock
+
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.manager import LogManager
+from strandline_broker.log.producers import ProducerEntry
+
+DIRECTORY = "t-0"
+PRODUCER = ProducerEntry(7, 3, (), NOW_MS)
+LOCAL_START = 10
+
+
+def open_log(disk):
+    logs = LogManager(disk, ManualClock(wall_ms=NOW_MS))
+    logs.open()
+    return logs, logs.open_or_create("t", 0, UUID(int=1), LogConfig())
+
+
+def offloaded_log(*, backup_end=3, is_backup_tiered=True):
+    """Return the disk of a closed log without local records, and an earlier backup of its directory."""
+    logs, log = open_log(disk := SimDisk())
+    if is_backup_tiered:
+        log.start_tiering()
+    append(log, make_batch(backup_end), epoch=0)
+    log.sync()
+    backup = disk.backup(DIRECTORY)
+    log.start_tiering()
+    log.reset_to(LOCAL_START, [(0, 0)], [PRODUCER])
+    logs.close()
+    return disk, backup
+
+
+def remove_files(disk, is_removed):
+    files = disk.backup(DIRECTORY)
+    disk.restore({path: data for path, data in files.items() if not is_removed(path)}, DIRECTORY)
+
+
+@pytest.mark.parametrize("backup_end", [3, LOCAL_START])
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_backup_from_before_tiering_keeps_the_log_start(backup_end, crashes):
+    disk, backup = offloaded_log(backup_end=backup_end, is_backup_tiered=False)
+    disk.restore(backup, DIRECTORY)
+    _, log = open_log(disk)
+    if crashes:
+        _, log = open_log(disk.kill())
+    assert log.start_tiering().log_start == 0
+
+
+def test_a_directory_with_only_its_topic_id_keeps_the_log_start():
+    disk, _ = offloaded_log()
+    remove_files(disk, lambda path: not path.endswith("partition.metadata"))
+    _, log = open_log(disk)
+    assert log.start_tiering().log_start == 0
+
+
+def test_a_log_without_segments_and_snapshots_is_lost_and_uninitialized():
+    disk, _ = offloaded_log()
+    remove_files(disk, lambda path: path.endswith((".log", ".snapshot")))
+    logs, log = open_log(disk)
+    assert logs.catalog.losses()
+    assert not log.epochs.entries
+
+
+def test_a_crash_during_recovery_does_not_hide_an_old_copy():
+    for step in itertools.count(1):
+        disk, backup = offloaded_log()
+        disk.restore(backup, DIRECTORY)
+
+        def crash(count, name, path, failing_count=disk.operations + step):
+            if count == failing_count:
+                raise PowerLoss(name)
+
+        disk.on_operation = crash
+        is_complete = False
+        with contextlib.suppress(PowerLoss):
+            open_log(disk)
+            is_complete = True
+        logs, _ = open_log(disk.kill())
+        assert logs.catalog.losses(), step
+        if is_complete:
+            break
+
+
+def test_a_reset_keeps_the_producers_from_a_leader_that_has_lost_its_epochs():
+    _, log = open_log(disk := SimDisk())
+    log.start_tiering()
+    log.reset_to(LOCAL_START, [], [PRODUCER])
+    _, log = open_log(disk.kill())
+    assert log.producers.get(7) == PRODUCER
