@@ -1060,7 +1060,10 @@ class Log:
         if not self.replay_gaps and self.snapshots.are_all_below(offset):
             if data is None:
                 data = encode_snapshot(self.producers)
-            snapshot_file = self.snapshots.write(offset, data, self.transaction_check())
+            uploaded_end = -1 if self.tier is None else max(self.append_times.uploaded_end, self.start_offset)
+            snapshot_file = self.snapshots.write(
+                offset, data, self.transaction_check(), uploaded_end=uploaded_end
+            )
             if snapshot_file is not None:
                 self._companions.append(snapshot_file)
         self._sync_companions(min(roll_offset, self.end_offset))

@@ -62,7 +62,9 @@ class SnapshotFiles:
         """Return whether a snapshot at `offset` would be newer than all existing ones."""
         return not self.offsets or self.offsets[-1] < offset
 
-    def write(self, offset: int, data: bytes, check_transactions: Callable[[], None]) -> ClosedFile | None:
+    def write(
+        self, offset: int, data: bytes, check_transactions: Callable[[], None], *, uploaded_end: int
+    ) -> ClosedFile | None:
         """Queue the write of a snapshot, and return the file, which the caller must sync afterwards.
 
         A failed write is logged and the snapshot is dropped. During recovery and shutdown the write runs at once, and
@@ -70,6 +72,9 @@ class SnapshotFiles:
 
         `check_transactions` raises DiskError if a transaction index could not be written. The snapshot is then not
         written either, because recovery replays only the batches after it and would miss the unwritten aborts.
+
+        The newest snapshot at or below `uploaded_end` is never removed as one of the oldest. New replicas and uploads
+        continue from there, and a replay would not find the producers of offloaded batches.
         """
         path = snapshot_path(self._directory, offset)
 
@@ -83,7 +88,9 @@ class SnapshotFiles:
         def remove_oldest() -> None:
             # Later snapshots are not counted, because their writes are still queued and may fail.
             while not self._is_log_offline() and self._count_through(offset) > SNAPSHOTS_KEPT:
-                self._remove_in_background(self.offsets[0])
+                oldest, second_oldest = self.offsets[0], self.offsets[1]
+                is_oldest_needed = oldest <= uploaded_end < second_oldest
+                self._remove_in_background(second_oldest if is_oldest_needed else oldest)
 
         def discard(error: OSError) -> None:
             # A partial file would displace a good snapshot, and the scrub would report it as damage.

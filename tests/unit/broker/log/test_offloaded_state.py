@@ -11,7 +11,8 @@ from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.producers import ProducerEntry
+from strandline_broker.log.producers import SNAPSHOTS_KEPT, ProducerEntry, decode
+from strandline_broker.tiering.uploader import producers_at
 
 DIRECTORY = "t-0"
 PRODUCER = ProducerEntry(7, 3, (), NOW_MS)
@@ -95,3 +96,19 @@ def test_a_reset_keeps_the_producers_from_a_leader_that_has_lost_its_epochs():
     log.reset_to(LOCAL_START, [], [PRODUCER])
     _, log = open_log(disk.kill())
     assert log.producers.get(7) == PRODUCER
+
+
+@pytest.mark.parametrize("uploaded_segments", [0, 2])
+def test_a_backlog_of_uploads_keeps_the_producers_at_its_start(uploaded_segments):
+    _, log = open_log(SimDisk())
+    log.start_tiering()
+    log.reset_to(LOCAL_START, [(0, 0)], [PRODUCER])
+    for number in range(2 * SNAPSHOTS_KEPT):
+        append(log, make_batch(1), epoch=0)
+        log.roll(NOW_MS)
+        log.sync()
+        if number < uploaded_segments:
+            log.append_times.note_uploaded(log.end_offset)
+    assert len(log.snapshots.offsets) == SNAPSHOTS_KEPT
+    state = producers_at(log, log.segments, list(log.snapshots), LOCAL_START + uploaded_segments)
+    assert decode(state) == [PRODUCER]
