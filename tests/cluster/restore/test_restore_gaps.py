@@ -217,11 +217,18 @@ def test_only_time_that_passed_after_a_point_expires_it(tmp_path, is_named_ahead
 
 
 @pytest.mark.parametrize(
-    ("bucket_lead_ms", "phase"),
-    [(0, "Completed"), (-1000, "Completed"), (DAY_MS, "Stalled"), (-DAY_MS, "Stalled")],
-    ids=["only the leader is ahead", "whole seconds", "source that ran on", "bucket that is behind"],
+    ("point_lead_ms", "manifest_lead_ms", "phase"),
+    [
+        pytest.param(0, 0, "Completed", id="only the leader is ahead"),
+        pytest.param(-1000, -1000, "Completed", id="whole seconds"),
+        pytest.param(0, DAY_MS, "Stalled", id="source that ran on"),
+        pytest.param(-DAY_MS, -DAY_MS, "Stalled", id="bucket that is behind"),
+        pytest.param(-DAY_MS, 0, "Stalled", id="bucket that is behind by as long as the source ran on"),
+    ],
 )
-def test_the_time_of_the_bucket_can_contradict_a_late_manifest(tmp_path, bucket_lead_ms, phase):
+def test_the_time_of_the_bucket_can_contradict_a_late_manifest(
+    tmp_path, point_lead_ms, manifest_lead_ms, phase
+):
     async def test():
         async with source(tmp_path) as cluster:
             await one_object_each(cluster, b"0")
@@ -230,7 +237,8 @@ def test_the_time_of_the_bucket_can_contradict_a_late_manifest(tmp_path, bucket_
             await cluster.write("t", b"1")
             await upload(cluster)
             keys, manifest = await stored(cluster, cluster.memory)
-            bucket = DatedCopy(cluster.memory.objects, point.taken_at_ms + bucket_lead_ms)
+            bucket = DatedCopy(cluster.memory.objects, point.taken_at_ms + point_lead_ms)
+            bucket.modified_ms[keys.key(manifest.name)] = point.taken_at_ms + manifest_lead_ms
             ahead = replace(manifest, written_at_ms=manifest.written_at_ms + DAY_MS)
             bucket.objects[keys.key(manifest.name)] = encode_manifest(ahead)
             assert (await cluster.restore(bucket)).status["phase"] == phase

@@ -83,7 +83,9 @@ class DatedCopy(MemoryStore):
         super().__init__()
         self.objects.update(objects)
         self._copied_at_ms = copied_at_ms
+        self.modified_ms: dict[str, int] = {}
+        """The objects that have another time, by key."""
 
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`."""
-        return ObjectInfo(key, len(self._find(key)), self._copied_at_ms)
+        return ObjectInfo(key, len(self._find(key)), self.modified_ms.get(key, self._copied_at_ms))

@@ -246,26 +246,29 @@ async def write_after_expiry(
     cuts = (await load_parts(store, cluster_id, point)).cuts
     late_manifests.sort(key=lambda late: late.manifest.written_at_ms, reverse=True)
     for late in late_manifests:
-        if await _proves_late_write(store, point, cuts, late) and not await _arrived_in_time(
-            store, point, late
-        ):
+        if not await _proves_late_write(store, point, cuts, late):
+            continue
+        if not await _arrived_in_time(store, cluster_id, point, late):
             return late.manifest.written_at_ms
     return None
 
 
-async def _arrived_in_time(store: ObjectStore, point: Point, late: _LateManifest) -> bool:
+async def _arrived_in_time(store: ObjectStore, cluster_id: UUID, point: Point, late: _LateManifest) -> bool:
     """Whether the bucket's own clock shows that the manifest was written during the point's lifetime.
 
-    A broker that has just started uses its machine's clock until it has read another one. A copy of the bucket only has
-    later times, so it cannot make an outdated point look current.
+    A broker that has just started uses its machine's clock until it has read another one. The point's own object must
+    date from that lifetime too, or the bucket's clock is wrong. A copy of the bucket only has later times, so it cannot
+    make an outdated point look current.
     """
-    try:
-        modified_ms = (await store.head(late.keys.key(late.manifest.name))).modified_ms
-    except NoSuchObject:
-        return False
-    if modified_ms is None:
-        return False
-    return point.taken_at_ms - _MAX_BUCKET_SKEW_MS <= modified_ms <= point.expires_at_ms
+    earliest_ms = point.taken_at_ms - _MAX_BUCKET_SKEW_MS
+    for key in (late.keys.key(late.manifest.name), point.name.key(cluster_id)):
+        try:
+            modified_ms = (await store.head(key)).modified_ms
+        except NoSuchObject:
+            return False
+        if modified_ms is None or not earliest_ms <= modified_ms <= point.expires_at_ms:
+            return False
+    return True
 
 
 async def _proves_late_write(
