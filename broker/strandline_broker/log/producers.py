@@ -702,6 +702,30 @@ def snapshot_path(directory: str, offset: int) -> str:
     return f"{directory}/{file_name(offset, SNAPSHOT_SUFFIX)}"
 
 
+def entries_below(entries: Iterable[ProducerEntry], offset: int) -> list[ProducerEntry]:
+    """Return what the `entries` of a later snapshot know of the batches below `offset`.
+
+    A replay from `offset` starts with the result, because it cannot find the producers that have been idle since.
+    """
+    earlier_entries = []
+    for entry in entries:
+        batches = tuple(batch for batch in entry.batches if batch.last_offset < offset)
+        if not batches:
+            continue
+        txn_first_offset = entry.txn_first_offset if entry.txn_first_offset < offset else NO_OFFSET
+        earlier_entries.append(
+            ProducerEntry(
+                entry.producer_id,
+                entry.epoch,
+                batches,
+                entry.last_timestamp,
+                entry.coordinator_epoch,
+                txn_first_offset,
+            )
+        )
+    return earlier_entries
+
+
 def load_producers(
     producers: ProducerState,
     segments: list[Segment],
@@ -744,6 +768,8 @@ def load_producers(
         # A snapshot at the first segment has no earlier batch to replay, and is the only state of offloaded batches.
         if may_hide_unsettled and can_start_earlier and offset > replay_from:
             skipped.insert(0, candidates.pop())
+            # There may be no earlier snapshot. If there is one, it replaces these entries.
+            producers.load(entries_below(entries, replay_from), start_offset)
             continue
         producers.load(entries, offset)
         replay_from = offset

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.scan import CorruptBatch
-from strandline_broker.tiering.uploader import producers_at
+from strandline_broker.tiering.past_producers import producers_at
 from strandline_broker.wire.fetch_tags import TierStart
 
 if TYPE_CHECKING:

@@ -20,21 +20,17 @@ deleted on the strength of that entry, which is why an upload is this careful. S
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_right
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.compaction_history import NO_SOURCE
-from strandline_broker.log.producers import CorruptSnapshot, ProducerState, note_batch, snapshot_path
-from strandline_broker.log.producers import decode as decode_snapshot
-from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.record_times import hidden_time_reader
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import encode_aborted
 from strandline_broker.log.verify import verify_segment
 from strandline_broker.replica.remote import RemoteUnavailable
-from strandline_broker.seams.threads import sharing_gil
+from strandline_broker.tiering.past_producers import producers_at
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import history_of
 from strandline_tiered.formats.keys import SegmentName
@@ -94,8 +90,6 @@ PAUSE_EVERY_BYTES = 1 << 20
 PAUSE_S = 0.016
 MAX_PAUSES = 128
 """Limits the pauses of one upload to about 2 s in total."""
-_RECENT_STATES = 4
-"""The number of results of `producers_at` that are cached per partition. Each concurrent upload continues from one."""
 _MAX_CACHED_PARTITIONS = 10_000
 """The number of partitions whose rebuilt producer states are kept."""
 
@@ -345,68 +339,6 @@ def _not_sealed(log: Log, offset: int) -> KafkaError:
     return KafkaError(
         ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: offset {offset} is not in a sealed segment"
     )
-
-
-def producers_at(
-    log: Log,
-    segments: list[Segment],
-    snapshots: list[int],
-    offset: int,
-    rebuilt: dict[int, bytes] | None = None,
-    earliest_ms: int = 0,
-) -> bytes:
-    """Return the encoded producer state at `offset`, which lies in the last of `segments`. Blocks.
-
-    A replica that starts from an object needs this state to recognize duplicate batches and open transactions.
-    `snapshots` are the offsets at which the log has a snapshot file. If there is none at `offset`, the state is rebuilt
-    by replaying the log from an older snapshot. Without any usable snapshot, the replay starts at the oldest segment,
-    and producers that wrote only before it are unknown.
-
-    A log keeps only its newest snapshots, so each upload of a backlog would replay the log from the start. To avoid
-    that, the result is added to the cache `rebuilt`, by offset, and later calls use it like a snapshot. A replay omits the
-    snapshot's producers that have expired at `earliest_ms`, or they would accumulate. Raises OSError, CorruptBatch.
-    """
-    rebuilt = {} if rebuilt is None else rebuilt
-    producers = ProducerState(expiration_ms=log.producers.expiration_ms)
-    replay_from = segments[0].base_offset
-    # Start from the newest usable snapshot.
-    for snapshot_offset in sorted({*snapshots, *rebuilt}, reverse=True):
-        if not replay_from <= snapshot_offset <= offset:
-            continue
-        try:
-            data = rebuilt.get(snapshot_offset)
-            if not data:
-                data = log.disk.read_bytes(snapshot_path(log.directory, snapshot_offset))
-            entries = decode_snapshot(data)
-        except (FileNotFoundError, CorruptSnapshot):
-            continue
-        if snapshot_offset == offset:
-            return data
-        producers.load(entries, snapshot_offset)
-        now_ms = max(log.now_ms, earliest_ms)
-        producers.expire(now_ms, now_ms - earliest_ms)
-        replay_from = snapshot_offset
-        break
-    _replay(producers, log, segments, replay_from, offset)
-    encoded = encode_snapshot(producers)
-    rebuilt[offset] = encoded
-    if len(rebuilt) > _RECENT_STATES:
-        del rebuilt[next(iter(rebuilt))]
-    return encoded
-
-
-def _replay(producers: ProducerState, log: Log, segments: list[Segment], start: int, end: int) -> None:
-    """Apply the batches that begin in [start, end) to the producer state. Raises OSError, CorruptBatch."""
-    first = max(bisect_right(segments, start, key=lambda segment: segment.base_offset) - 1, 0)
-    for segment in segments[first:]:
-        # An administrator unblocks the uploads of a damaged log by deleting the lost records. Damage below the log start
-        # must therefore be skipped. Any other damage fails the replay.
-        is_damage_deleted = all(damaged.end_offset <= log.start_offset for damaged in segment.damage)
-        headers = segment.intact_headers() if is_damage_deleted else segment.headers()
-        for position, header in sharing_gil(headers):
-            if start <= header.base_offset < end:
-                note_batch(producers, segment, position, header)
-    producers.settle()
 
 
 class FileSource:

@@ -11,8 +11,16 @@ from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.producers import SNAPSHOTS_KEPT, ProducerEntry, decode
-from strandline_broker.tiering.uploader import producers_at
+from strandline_broker.log.producers import (
+    SNAPSHOTS_KEPT,
+    ProducerBatch,
+    ProducerEntry,
+    ProducerState,
+    decode,
+    entries_below,
+    load_producers,
+)
+from strandline_broker.tiering.past_producers import producers_at
 
 DIRECTORY = "t-0"
 PRODUCER = ProducerEntry(7, 3, (), NOW_MS)
@@ -112,3 +120,45 @@ def test_a_backlog_of_uploads_keeps_the_producers_at_its_start(uploaded_segments
     assert len(log.snapshots.offsets) == SNAPSHOTS_KEPT
     state = producers_at(log, log.segments, list(log.snapshots), LOCAL_START + uploaded_segments)
     assert decode(state) == [PRODUCER]
+
+
+IDLE_PRODUCER = ProducerEntry(8, 0, (ProducerBatch(0, 5, 0, NOW_MS),), NOW_MS, coordinator_epoch=1)
+
+
+def log_with_backlog():
+    """Return a log whose producer 9 writes in a few segments, and the exact producer state at each segment."""
+    _, log = open_log(SimDisk())
+    log.start_tiering()
+    log.reset_to(LOCAL_START, [(0, 0)], [IDLE_PRODUCER])
+    states = {}
+    for number in range(2 * SNAPSHOTS_KEPT):
+        states[log.end_offset] = set(log.producers)
+        producer = (9, 0, number // 8) if number % 8 == 0 else None
+        append(log, make_batch(1, producer=producer), epoch=0)
+        log.roll(NOW_MS)
+        log.sync()
+    return log, states
+
+
+def test_the_producers_stay_known_while_a_backlog_is_offloaded():
+    log, states = log_with_backlog()
+    for first, last in itertools.combinations_with_replacement(range(len(states)), 2):
+        segments = log.segments[first : last + 1]
+        offset = segments[-1].base_offset
+        assert set(decode(producers_at(log, segments, list(log.snapshots), offset))) == states[offset]
+
+
+def test_a_replay_from_below_all_snapshots_keeps_the_producers_of_offloaded_batches():
+    log, _ = log_with_backlog()
+    segments = log.segments[1:]
+    producers = ProducerState()
+    producers.committed_end = start = segments[0].base_offset
+    load_producers(producers, segments, log.snapshots.offsets[-2:], start, log.end_offset, pytest.fail)
+    assert set(producers) == set(log.producers)
+
+
+@pytest.mark.parametrize(("txn_first_offset", "expected"), [(5, 5), (12, -1), (-1, -1)])
+def test_a_later_snapshot_opens_no_later_transaction(txn_first_offset, expected):
+    batches = (ProducerBatch(0, 5, 0, NOW_MS), ProducerBatch(1, 12, 0, NOW_MS))
+    later = ProducerEntry(8, 0, batches, NOW_MS, 1, txn_first_offset)
+    assert entries_below([later], LOCAL_START) == [ProducerEntry(8, 0, batches[:1], NOW_MS, 1, expected)]

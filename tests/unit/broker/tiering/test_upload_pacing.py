@@ -13,7 +13,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import KEYS, LoopClock, led, sealed
 
 from strandline_broker.seams import threads
-from strandline_broker.tiering import uploader
+from strandline_broker.tiering import past_producers, uploader
 from strandline_tiered.protocol.messages import Upload
 
 
@@ -66,7 +66,7 @@ def test_an_upload_pauses_only_while_it_is_alone(monkeypatch, segments, max_uplo
 
 def test_the_newest_sealed_segment_is_not_replayed(monkeypatch):
     replayed = []
-    monkeypatch.setattr(uploader, "note_batch", lambda *batch: replayed.append(batch))
+    monkeypatch.setattr(past_producers, "note_batch", lambda *batch: replayed.append(batch))
     partition = led()
     upload_all(partition, sealed(partition)[-1:])
     assert replayed == []

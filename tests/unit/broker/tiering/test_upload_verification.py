@@ -15,6 +15,7 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.log.producers import decode
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.replica.remote import RemoteUnavailable
+from strandline_broker.tiering import past_producers
 from strandline_broker.tiering import uploader as uploader_module
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentUploader
@@ -189,13 +190,13 @@ def test_a_wrong_index_of_an_earlier_version_hides_no_record(index, position, ma
 
 def test_a_backlog_replays_each_batch_once(monkeypatch):
     replayed = []
-    note_batch = uploader_module.note_batch
+    note_batch = past_producers.note_batch
 
     def counted(producers, segment, position, header):
         replayed.append(header.base_offset)
         note_batch(producers, segment, position, header)
 
-    monkeypatch.setattr(uploader_module, "note_batch", counted)
+    monkeypatch.setattr(past_producers, "note_batch", counted)
 
     async def test():
         partition, store = led(120), MemoryStore()
