@@ -82,8 +82,6 @@ def _measure_builds(
 def _housekeeping_cases(options: argparse.Namespace) -> list[Experiment]:
     brokers, partitions = (1, 1000) if options.one_broker else (BROKERS, 120)
     scale = Scale(brokers, options.partitions or partitions, options.interval, options.cycles)
-    if options.quick:
-        scale = Scale(brokers, partitions // 10, interval_s=6, cycles=1)
     return [of_case(name, scale) for name in options.housekeeping]
 
 

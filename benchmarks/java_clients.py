@@ -12,6 +12,7 @@ from typing import IO, NamedTuple
 from benchmarks.experiment import Values, percentile
 from benchmarks.kafka_jars import TOOLS, compile_program, java_command
 from benchmarks.load import LoadError
+from benchmarks.login import Login
 
 # The optimizing compiler would compete with the brokers for minutes, so it compiles only ciphers and checksums. Without
 # it, they do not use the processor's instructions, and TLS costs the clients over 30 s/GB.
@@ -68,6 +69,7 @@ class Services:
 
     def __init__(self, program: Program) -> None:
         self.pid = program.pid
+        self.sent_records = 0
         self._program = program
 
     def send(self, records: int, per_s: int, cluster_index: int = 0) -> Values:
@@ -77,16 +79,21 @@ class Services:
 
     def deliver(self, records: int, per_s: int, cluster_index: int = 0) -> list[float]:
         """Like `send`, but return the latency of each delivery in milliseconds, in the order of arrival."""
+        self.sent_records += records
         return [int(word) / 1000 for word in self._program.request(cluster_index, records, per_s).split()]
 
 
 @contextmanager
-def services(bootstrap: str, topic: str, shape: Shape, certificate: Path | None = None) -> Iterator[Services]:
+def services(
+    bootstrap: str, topic: str, shape: Shape, certificate: Path | None = None, login: Login | None = None
+) -> Iterator[Services]:
     """Run the clients of an empty topic for the duration of the block, with TLS if there is a certificate to trust.
 
-    `bootstrap` may name several clusters, separated by semicolons. Their clients share one JVM.
+    `bootstrap` may name several clusters, separated by semicolons. Their clients share one JVM. `login` needs TLS.
     """
-    arguments = [bootstrap, topic, *map(str, shape), *([str(certificate)] if certificate else [])]
+    arguments = [bootstrap, topic, *map(str, shape)]
+    if certificate:
+        arguments += [str(certificate), *(login or ())]
     with running("Services", arguments) as program:
         yield Services(program)
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from benchmarks import charts, sizing, warm_kafka
 from benchmarks.experiment import Experiment
 from benchmarks.experiments import EXPERIMENTS
+from benchmarks.fair_latency import without_unfair_latencies
 from benchmarks.java_loads import HEAVY, QUIET, STEADY
 from benchmarks.report import format_value, wrap
 from benchmarks.results import Results, Run, common_run
@@ -30,7 +31,6 @@ _SYSTEMS = ("Fsync", "Replicated", "Kafka")
 _CLEAR_RATIO = 1.1
 _HEADLINE_JIT_SHARES = {
     "throughput": "cloud.Kafka.peak_jit_percent",
-    "latency": "cloud.Kafka.steady_jit_percent",
     "CPU": "side-by-side.steady_jit_percent",
 }
 
@@ -41,6 +41,7 @@ def files(results: Results, readme: str, sizing_guide: str) -> dict[str, str]:
     Exits with a message unless all results come from one commit, compiled, on one machine.
     """
     run = common_run(results)
+    results = without_unfair_latencies(results)
     figures: Figures = {}
     texts: dict[str, str] = {}
     for experiment in EXPERIMENTS:
@@ -112,6 +113,7 @@ def _statements(run: Run | None, figures: Figures) -> dict[str, str]:
         "warmth": _describe_warmth(figures),
         "kept_up": _describe_backlogs(figures),
         "warm_jit_percent": format_value(warm_kafka.WARM_JIT_PERCENT),
+        "max_busy_percent": format_value(warm_kafka.MAX_BUSY_PERCENT),
         "warm_up_minutes": format_value(warm_kafka.WARM_UP_S / 60),
     }
 

@@ -51,8 +51,8 @@ def create_acls(bootstrap: str, user: str) -> None:
             AclPermissionType.ALLOW,
         )
 
-    rules = [rule(ResourceType.TOPIC, f"team-{number}.") for number in range(RULES - 3)]
-    rules.append(rule(ResourceType.TRANSACTIONAL_ID, "bench-"))
+    rules = [rule(ResourceType.TOPIC, f"team-{number}.") for number in range(RULES - 4)]
+    rules += [rule(ResourceType.TRANSACTIONAL_ID, "bench-"), rule(ResourceType.GROUP, "bench-")]
     rules += [rule(ResourceType.GROUP, "strandline-"), rule(ResourceType.TOPIC, "bench-")]
     admin = AdminClient({"bootstrap.servers": bootstrap})
     for made in admin.create_acls(rules, request_timeout=_TIMEOUT_S).values():

@@ -17,6 +17,8 @@ from benchmarks.java_loads import SERVICES, STEADY
 
 WARM_JIT_PERCENT = 5
 """Kafka is warm if its JIT share is below this."""
+MAX_BUSY_PERCENT = 67
+"""On a busier machine, Kafka's many threads wait for a processor, so its latency describes the machine."""
 # The JIT compiler needs many requests. Higher rates would only make the requests larger.
 _SECONDS_BY_LOAD = {STEADY: 150, SERVICES._replace(records_per_s=600): 210}
 WARM_UP_S = sum(_SECONDS_BY_LOAD.values())

@@ -54,6 +54,7 @@ class Traffic(Shared):
         # These counts include the time before that.
         ("all_requests", ctypes.c_int64),
         ("deletions", ctypes.c_int64),
+        ("stored_bytes", ctypes.c_int64),
         ("stored_segments", ctypes.c_int64),
         ("stored_points", ctypes.c_int64),
         ("server_pid", ctypes.c_int),
@@ -153,6 +154,7 @@ class _Server:
         if key not in self._objects:
             bisect.insort(self._sorted_keys, key)
         self._objects[key] = data
+        self._traffic.stored_bytes += len(data)
         self._traffic.stored_segments += key.endswith(".seg")
         self._traffic.stored_points += key.endswith(".point")
 

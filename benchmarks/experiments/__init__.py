@@ -13,6 +13,7 @@ from benchmarks.experiments import (
     mirror,
     one_broker,
     partitions,
+    production,
     restore_points,
     scale_down,
     share_groups,
@@ -24,6 +25,7 @@ from benchmarks.experiments import (
 )
 
 EXPERIMENTS = (
+    *production.EXPERIMENTS,
     cloud.EXPERIMENT,
     side_by_side.EXPERIMENT,
     cost_per_gb.EXPERIMENT,

@@ -36,6 +36,7 @@ MEASURED_S = 30
 """One period of Linux's writeback."""
 
 _LOAD_WARM_UP_S, _JVM_LOAD_WARM_UP_S = 10, 15
+_MAX_ATTEMPTS = 20
 _PEAK_WARM_UP_RECORDS = 100_000
 _PEAK_S = 20
 _MAX_PEAK_RECORDS = 1_000_000
@@ -73,11 +74,11 @@ def measure(
                 with deployments.clients([deployment], load) as clients:
                     os.sync()
                     if load == PEAK:
-                        measured = _measure_peak(deployment, clients, workspace)
+                        measured = measure_peak(deployment, clients, workspace)
                     else:
                         _run_load(clients, load, warm_up_s)
                         with _new_restore_points(workspace.directory / deployments.BUCKET) as points:
-                            measured = _measure_load(deployment, clients, load, measured_s)
+                            measured = _measure_warm(deployment, clients, load, measured_s, workspace)
                         if point_interval_s:
                             measured["points"] = len(points)
                     measured["rss_mb"] = deployment.rss_mb()
@@ -135,7 +136,7 @@ def _run_load(clients: Services, load: Load, duration_s: int) -> list[float]:
     return clients.deliver(load.records_per_s * duration_s, load.records_per_s)
 
 
-def _measure_peak(deployment: Deployment, clients: Services, workspace: Workspace) -> Values:
+def measure_peak(deployment: Deployment, clients: Services, workspace: Workspace) -> Values:
     """Send records that are all due at once, so that the longest latency is the duration of the load."""
     warm_up = partial(clients.deliver, workspace.scaled(_PEAK_WARM_UP_RECORDS), PEAK.records_per_s)
     warm_up()
@@ -154,6 +155,18 @@ def _measure_peak(deployment: Deployment, clients: Services, workspace: Workspac
         "jit_percent": total.jit_percent,
         "machine_percent": total.machine_percent,
     }
+
+
+def _measure_warm(
+    deployment: Deployment, clients: Services, load: Load, duration_s: int, workspace: Workspace
+) -> Values:
+    """Repeat the measurement for as long as only a busy JIT compiler makes its latency incomparable."""
+    for _ in range(workspace.scaled(_MAX_ATTEMPTS)):
+        values = _measure_load(deployment, clients, load, duration_s)
+        is_warm = values["jit_percent"] < warm_kafka.WARM_JIT_PERCENT
+        if is_warm or values["machine_percent"] > warm_kafka.MAX_BUSY_PERCENT:
+            break
+    return values
 
 
 def _measure_load(deployment: Deployment, clients: Services, load: Load, duration_s: int) -> Values:
@@ -209,7 +222,8 @@ EXPERIMENT = Experiment(
     method=(
         "Java producers with default settings send keyed records at random times. Latency runs from the time at which a "
         "record is due until a consumer group has it, and includes the default `linger.ms=5`. Each load runs for "
-        f"{_LOAD_WARM_UP_S} s ({_JVM_LOAD_WARM_UP_S} s on Kafka), and is then measured for {MEASURED_S} s."
+        f"{_LOAD_WARM_UP_S} s ({_JVM_LOAD_WARM_UP_S} s on Kafka), and is then measured for {MEASURED_S} s. "
+        f"If the machine has idle time, Kafka is measured again until it is warm, at most {_MAX_ATTEMPTS} times."
         f"\n\n{java_loads.describe(QUIET, STEADY, HEAVY)}"
     ),
     rows=(
@@ -221,5 +235,5 @@ EXPERIMENT = Experiment(
     measure=measure,
     suites={"page": (FSYNC, REPLICATED, KAFKA)},
     shares_kafka=True,
-    limit_s=900,
+    limit_s=2700,
 )

@@ -46,6 +46,10 @@ class Scale(NamedTuple):
         """The length of all cycles."""
         return self.cycles * self.interval_s
 
+    def shortened(self) -> Scale:
+        """Return a scale that only checks the setup."""
+        return Scale(self.brokers, max(12, self.partitions // 10), interval_s=6, cycles=1)
+
 
 class Case:
     """The steps of a measurement, in their order. The clients run throughout."""

@@ -35,8 +35,10 @@ def _watch_for_stalls(stalls: _Stalls) -> None:
         stalls.longest_s = max(stalls.longest_s, time.monotonic() - due_at)
 
 
-def _measure(case: Case, system: System, workspace: Workspace) -> Values:
-    scale, began_at = case.scale, time.monotonic()
+def _measure(case_type: type[Case], scale: Scale, system: System, workspace: Workspace) -> Values:
+    if workspace.quick:
+        scale = scale.shortened()
+    case, began_at = case_type(scale), time.monotonic()
 
     def report(step: str) -> None:
         print(f"{system.label}: {step} after {time.monotonic() - began_at:.0f} s", flush=True)
@@ -67,8 +69,12 @@ def _measure(case: Case, system: System, workspace: Workspace) -> Values:
         case.run(production)
         growth = {key: count - before[key] for key, count in _read_counters(production, pids).items()}
         rates = {key: growth[key] / growth["seconds"] for key in ("cores", "machine_percent", "iops")}
-        journals = deployments.count_journals(production.deployment.cluster)
-        return {**load.end(), **growth, **rates, "journals": journals, "stall_ms": 1000 * stalls.longest_s}
+        levels = {
+            "journals": deployments.count_journals(production.deployment.cluster),
+            "rss_mb": production.deployment.rss_mb(),
+            "stall_ms": 1000 * stalls.longest_s,
+        }
+        return {**load.end(), **growth, **rates, **levels}
 
 
 def _read_counters(production: Production, pids: list[int]) -> Values:
@@ -85,21 +91,22 @@ def _read_counters(production: Production, pids: list[int]) -> Values:
     }
 
 
-def _latency_rows(key: str, title: str, *names: str) -> Iterator[Row]:
-    for name in names:
+def _latency_rows(key: str, title: str) -> Iterator[Row]:
+    for name in ("p50", "p99", "p99.9", "max"):
         yield Row(f"{key}_{name}_ms", f"{title}: {name}", "ms")
     yield Row(f"{key}_count", f"{title}: samples", "count")
 
 
 _ROWS = (
-    *_latency_rows("record", "record", "p50", "p99", "p99.9", "max"),
-    *_latency_rows("commit", "offset commit", "p50", "p99", "max"),
-    *_latency_rows("transaction", "transaction on three leaders", "p50", "p99", "max"),
-    *_latency_rows("single", "transaction on one leader", "p50"),
-    *_latency_rows("loop", "loop delay", "p50", "p99", "p99.9", "max"),
+    *_latency_rows("record", "record"),
+    *_latency_rows("commit", "offset commit"),
+    *_latency_rows("transaction", "transaction on three leaders"),
+    *_latency_rows("single", "transaction on one leader"),
+    *_latency_rows("loop", "loop delay"),
     Row("loop_pauses", f"loop delays over {clients.PAUSE_LIMIT_MS} ms", "count"),
     Row("loop_cpu_ms", "most CPU of the broker during one delay", "ms"),
     Row("cores", "CPU of the brokers", "cores"),
+    Row("rss_mb", "resident memory of a broker", "MB"),
     Row("requests", "requests to the bucket", "count"),
     Row("deletions", "requests to delete", "count"),
     Row("segments", "uploaded or merged segments", "count"),
@@ -131,5 +138,5 @@ def of_case(name: str, scale: Scale) -> Experiment:
             f"over HTTPS. {_PROBE if scale.brokers == 1 else _APPLICATIONS}"
         ),
         rows=_ROWS,
-        measure=partial(_measure, CASES[name](scale)),
+        measure=partial(_measure, CASES[name], scale),
     )

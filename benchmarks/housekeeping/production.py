@@ -71,6 +71,7 @@ def running(
 ) -> Iterator[Production]:
     """Run a new cluster for the duration of the block. Several brokers and their clients are a zone apart."""
     with ExitStack() as stack:
+        stack.enter_context(deployments.default_writeback())
         if brokers > 1:
             stack.enter_context(slow_network.between_zones())
         login = Login("shop", secrets.token_hex(16))

@@ -22,9 +22,9 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * Producers and consumer groups with default settings, driven by benchmarks/java_clients.py.
  *
- * <p>Arguments: BOOTSTRAPS TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES [CERTIFICATES]. BOOTSTRAPS names one
- * or more clusters, separated by semicolons, and each cluster gets clients of its own. With a file of certificates, the
- * clients use TLS. The program prints "ready" when the groups are stable.
+ * <p>Arguments: BOOTSTRAPS TOPIC PARTITIONS PRODUCERS GROUPS MEMBERS VALUE_BYTES [CERTIFICATES [USER PASSWORD]].
+ * BOOTSTRAPS names one or more clusters, separated by semicolons, and each cluster gets clients of its own. With a file
+ * of certificates, the clients use TLS, and with a user also SCRAM. The program prints "ready" when the groups are stable.
  *
  * <p>Each input line "CLUSTER_INDEX RECORDS PER_SECOND" then sends records at random times, waits until
  * every group has them, and prints their latencies in microseconds. A latency starts when its record is due, so a
@@ -59,6 +59,13 @@ public class Services {
         valueBytes = Integer.parseInt(arguments[6]);
         if (arguments.length > 7) {
             connection.putAll(Map.of("security.protocol", "SSL", "ssl.truststore.type", "PEM", "ssl.truststore.location", arguments[7]));
+        }
+        if (arguments.length > 8) {
+            String login = "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"%s\" password=\"%s\";";
+            connection.putAll(Map.of(
+                "security.protocol", "SASL_SSL",
+                "sasl.mechanism", "SCRAM-SHA-512",
+                "sasl.jaas.config", login.formatted(arguments[8], arguments[9])));
         }
     }
 

@@ -18,6 +18,7 @@ from benchmarks.experiment import (
     Workspace,
     medians,
     percentile,
+    prefixed,
 )
 from benchmarks.experiments import EXPERIMENTS
 from benchmarks.results import Column, Run
@@ -71,10 +72,9 @@ def test_the_page_rejects_results_that_do_not_belong_together(difference, messag
 
 
 def test_page_chart_and_readme_show_the_recorded_values_and_no_commit():
-    files = generate(
-        {("cloud", "Kafka"): {"steady_p50_ms": 7.06}, ("cloud", FSYNC.label): {"steady_p50_ms": 12.3}}
-    )
-    assert "| steady | median, ms | 12 | - | 7.1 |" in files["benchmarks.md"]
+    kafka = {"quiet_p50_ms": 7.06, "quiet_jit_percent": 1, "quiet_machine_percent": 40}
+    files = generate({("cloud", "Kafka"): kafka, ("cloud", FSYNC.label): {"quiet_p50_ms": 12.3}})
+    assert "| quiet | median, ms | 12 | - | 7.1 |" in files["benchmarks.md"]
     assert "Strandline 1.2.3" in files["benchmarks.md"]
     assert "| 12 / - ms | 7.1 / - ms |" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
@@ -93,6 +93,23 @@ def test_page_chart_and_readme_show_the_recorded_values_and_no_commit():
 def test_kafka_is_called_warm_only_if_each_jit_share_shows_it(share, statement):
     cloud = {"peak_jit_percent": 1, "steady_jit_percent": 1}
     assert statement in generate({("cloud", "Kafka"): cloud, ("side-by-side", "all"): share})["../README.md"]
+
+
+@pytest.mark.parametrize(
+    ("kafka", "shown"),
+    [
+        ({"p50_ms": 34, "jit_percent": 4, "machine_percent": 60}, "34"),
+        ({"p50_ms": 34, "jit_percent": 6, "machine_percent": 60}, "-"),
+        ({"p50_ms": 34, "jit_percent": 4, "machine_percent": 95}, "-"),
+        ({"p50_ms": 34}, "-"),
+        ({"p50_ms": 3, "jit_percent": 50, "machine_percent": 95}, "3"),
+    ],
+)
+def test_a_latency_of_kafka_is_left_out_if_its_conditions_favor_strandline(kafka, shown):
+    files = generate(
+        {("cloud", "Kafka"): prefixed("steady", kafka), ("cloud", REPLICATED.label): {"steady_p50_ms": 7}}
+    )
+    assert f"| steady | median, ms | - | 7 | {shown} |" in files["benchmarks.md"]
 
 
 def test_the_better_figure_is_bold_unless_both_look_the_same():
