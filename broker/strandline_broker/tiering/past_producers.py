@@ -84,8 +84,8 @@ def producers_at(
     _replay(producers, log, segments, replay_from, offset)
     encoded = encode_snapshot(producers)
     rebuilt[offset] = encoded
-    if len(rebuilt) > _RECENT_STATES:
-        del rebuilt[next(iter(rebuilt))]
+    for old_offset in list(rebuilt)[:-_RECENT_STATES]:
+        rebuilt.pop(old_offset, None)  # another upload's thread may have removed it
     return encoded
 
 
