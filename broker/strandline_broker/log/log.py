@@ -70,6 +70,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
     ProducerState,
+    entries_below,
     load_producers,
     note_control_batch,
 )
@@ -1094,13 +1095,14 @@ class Log:
         assert not self.staged, "batches are staged"
         previous, gaps = self.producers, self.replay_gaps
         offset = min([offset, *(gap.first_offset for gap in gaps)])
+        offloaded = self._producers_to_carry_over(offset)
         self.snapshots.remove_above(offset)
         self.producers = ProducerState(
             expiration_ms=previous.expiration_ms, max_producers=previous.max_producers
         )
         self.producers.settle_transactions(high_watermark)
         try:
-            aborted = [entry for entry in self._load_producers() if entry.last_offset >= offset]
+            aborted = [entry for entry in self._load_producers(offloaded) if entry.last_offset >= offset]
             if gaps:
                 # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
                 for number, entries in groupby(aborted, lambda entry: self.segment_of(entry.last_offset)):
@@ -1112,6 +1114,15 @@ class Log:
                 previous.note_gap(offset, self.end_offset)
             raise
         self.producers.settle_transactions(high_watermark)
+        if offloaded:
+            self.take_snapshot()
+
+    def _producers_to_carry_over(self, offset: int) -> list[ProducerEntry]:
+        """Return the producers of offloaded batches, if they would be lost with the snapshots above `offset`."""
+        first_offset = self.segments[0].base_offset
+        if self.tier is None or any(first_offset <= snapshot <= offset for snapshot in self.snapshots):
+            return []
+        return entries_below(self.producers, first_offset)
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1454,20 +1465,23 @@ class Log:
         active.next_offset = max(active.next_offset, self.boundaries.wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
+        offloaded = self._producers_to_carry_over(end)
         self.snapshots.remove_above(end)
         # The replay below begins at the newest snapshot, so it cannot find the gaps before that snapshot. Recovery may
         # have found such gaps when it rebuilt a transaction index, so carry them over.
         newest_snapshot = self.snapshots.offsets[-1] if self.snapshots.offsets else 0
         earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
-        self._load_producers()
+        self._load_producers(offloaded)
         if earlier_gaps:
             self.producers.add_earlier_gaps(earlier_gaps)
+        if offloaded:
+            self.take_snapshot()
         self.record_abort_counts()
         self._active_dirty = True
         self.dirty_directories.add(self.directory)
         self.sync()
 
-    def _load_producers(self) -> list[AbortedTransaction]:
+    def _load_producers(self, offloaded: list[ProducerEntry]) -> list[AbortedTransaction]:
         """Load the producer state, and return the replayed aborts, which the indexes normally have already."""
         kept_snapshots = load_producers(
             self.producers,
@@ -1476,6 +1490,7 @@ class Log:
             self.start_offset,
             self.end_offset,
             self.snapshots.remove_file,
+            offloaded=offloaded,
         )
         self.snapshots.reset(kept_snapshots)
         return self.producers.take_aborted()
@@ -1501,6 +1516,7 @@ class Log:
             segment.create()
             self.set_segments([segment])
             self.boundaries.reset_local_start(offset)
+            self.producers.load((), offset)  # unlike a truncation, a reset carries no producer over
             self._finish_truncation()
             self.changes.add(partial(self.compaction.reset, 0))
             self._install_state(offset, list(epochs), list(producers))

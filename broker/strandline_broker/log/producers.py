@@ -733,20 +733,25 @@ def load_producers(
     start_offset: int,
     end_offset: int,
     remove_snapshot: Callable[[int], None],
+    *,
+    offloaded: Iterable[ProducerEntry] = (),
 ) -> list[int]:
     """Load `producers` from the newest readable snapshot and the batches after it. Return the remaining snapshots.
 
     Batches below the log start are replayed while they still exist, so a producer whose last batches were deleted keeps its
     sequence. A snapshot below the first segment is dropped, and its producers become unknown. It misses deleted batches, so
     it would cause valid sequences to be rejected.
+
+    `offloaded` is the state below the first segment. The replay starts with it if no snapshot is readable.
     """
     candidates = list(snapshots)
     # Valid snapshots that are too new to load from. They stay on the disk.
     skipped: list[int] = []
+    newest_entries: list[ProducerEntry] = []
     directory = segments[0].directory
     disk: Disk = segments[0].disk
     replay_from = segments[0].base_offset
-    producers.load((), start_offset)
+    producers.load(offloaded, start_offset)
     while candidates:
         offset = candidates[-1]
         try:
@@ -767,6 +772,8 @@ def load_producers(
         can_start_earlier = len(candidates) > 1 or len(snapshots) < SNAPSHOTS_KEPT
         # A snapshot at the first segment has no earlier batch to replay, and is the only state of offloaded batches.
         if may_hide_unsettled and can_start_earlier and offset > replay_from:
+            if not skipped:
+                newest_entries = entries
             skipped.insert(0, candidates.pop())
             # There may be no earlier snapshot. If there is one, it replaces these entries.
             producers.load(entries_below(entries, replay_from), start_offset)
@@ -775,10 +782,44 @@ def load_producers(
         replay_from = offset
         break
     if replay_from < end_offset:
-        replay(producers, segments, replay_from, end_offset)
+        if skipped:
+            _replay_past_snapshot(producers, segments, replay_from, end_offset, newest_entries)
+        else:
+            replay(producers, segments, replay_from, end_offset)
         producers.end_deleted_gaps(start_offset)
     producers.map_end_offset = end_offset
     return candidates + skipped
+
+
+def _replay_past_snapshot(
+    producers: ProducerState,
+    segments: list[Segment],
+    start_offset: int,
+    end_offset: int,
+    snapshot: list[ProducerEntry],
+) -> None:
+    """Replay a range that includes the offset of `snapshot`, and leave no transaction open that has finished there.
+
+    Compaction may have removed the marker of a transaction that is open at `start_offset`. The transaction would then
+    hold back the last stable offset forever, so the replay is repeated without it.
+    """
+    initial_entries = list(producers)
+    replay(producers, segments, start_offset, end_offset)
+    if producers.replay_gaps:
+        return  # a marker may be in a gap, where the repair will find it
+    without_marker = _open_since_before(producers, start_offset) - _open_since_before(snapshot, start_offset)
+    if without_marker:
+        corrected_entries = [
+            entry.without_transaction() if entry.producer_id in without_marker else entry
+            for entry in initial_entries
+        ]
+        producers.load(corrected_entries, start_offset)
+        replay(producers, segments, start_offset, end_offset)
+
+
+def _open_since_before(entries: Iterable[ProducerEntry], offset: int) -> set[int]:
+    """Return the ids of the producers whose open transactions began below `offset`."""
+    return {entry.producer_id for entry in entries if 0 <= entry.txn_first_offset < offset}
 
 
 def replay(producers: ProducerState, segments: list[Segment], start_offset: int, end_offset: int) -> None:

@@ -11,6 +11,8 @@ from tests.harness.log.support import NOW_MS, OpenLog, append
 from tests.harness.log.transactions import aborted, end, visible, write
 
 from strandline_broker.log.log import Log
+from strandline_broker.log.producers import SNAPSHOTS_KEPT
+from strandline_broker.log.retention import delete_oldest
 
 DAY_MS = 24 * 3_600_000
 ROOMY = replace(COMPACT, segment_bytes=1 << 20)
@@ -152,3 +154,54 @@ def test_readers_of_committed_records_find_the_latest_values(open_log: OpenLog, 
     before = (contents(log), visible(log))
     again = open_log(COMPACT)
     assert (contents(again), visible(again)) == before
+
+
+def write_segments(log: Log, count: int) -> None:
+    for _ in range(count):
+        append(log, keyed([(b"k", b"later")]))
+        seal(log)
+
+
+@pytest.mark.parametrize("is_start_deleted", [False, True])
+@pytest.mark.parametrize("next_transaction", [None, "before the last snapshot", "after the last snapshot"])
+def test_a_replay_does_not_reopen_a_transaction_whose_marker_is_removed(
+    open_log: OpenLog, is_start_deleted: bool, next_transaction: str | None
+) -> None:
+    log = open_log(ROOMY)
+    write(log, 7, 0, b"k", b"first")
+    end(log, 7, committed=True)
+    write(log, 7, 1, b"k", b"spans two rolls")
+    seal(log)
+    write_segments(log, 1)
+    end(log, 7, committed=True)
+    write_segments(log, 3 if is_start_deleted else SNAPSHOTS_KEPT - 2)
+    if is_start_deleted:
+        delete_oldest(log, 1)
+        log.snapshots.remove(log.start_offset)
+    log.producers.expire(NOW_MS + 2 * DAY_MS)
+    for day in range(4):
+        clean(log, now_ms=NOW_MS + day * DAY_MS)
+    end(log, 8)  # Only a snapshot that follows a marker makes recovery start earlier.
+    if next_transaction == "before the last snapshot":
+        write(log, 7, 2, b"k", b"open")
+    seal(log)
+    if next_transaction == "after the last snapshot":
+        write(log, 7, 2, b"k", b"open")
+    expected = [(entry.producer_id, entry.txn_first_offset) for entry in log.producers.open_transactions()]
+    assert len(expected) == (next_transaction is not None)
+    log.sync()
+
+    log = open_log(ROOMY, recovery_point=log.end_offset, high_watermark=0)
+
+    reopened = [(entry.producer_id, entry.txn_first_offset) for entry in log.producers.open_transactions()]
+    assert reopened == expected
+
+
+def test_a_replay_keeps_a_transaction_that_is_open_in_all_snapshots(open_log: OpenLog) -> None:
+    log = open_log(ROOMY)
+    end(log, 8)
+    write(log, 7, 0, b"k", b"open")
+    write_segments(log, SNAPSHOTS_KEPT)
+    log.sync()
+    log = open_log(ROOMY, recovery_point=log.end_offset, high_watermark=0)
+    assert log.first_unstable_offset == 1

@@ -20,6 +20,7 @@ from strandline_broker.log.producers import (
     entries_below,
     load_producers,
 )
+from strandline_broker.log.retention import delete_oldest
 from strandline_broker.tiering.past_producers import producers_at
 
 DIRECTORY = "t-0"
@@ -155,6 +156,29 @@ def test_a_replay_from_below_all_snapshots_keeps_the_producers_of_offloaded_batc
     producers.committed_end = start = segments[0].base_offset
     load_producers(producers, segments, log.snapshots.offsets[-2:], start, log.end_offset, pytest.fail)
     assert set(producers) == set(log.producers)
+
+
+@pytest.mark.parametrize("is_repair", [False, True], ids=["truncation", "repair"])
+def test_the_producers_of_offloaded_batches_outlast_the_removal_of_all_snapshots(is_repair):
+    log, states = log_with_backlog()
+    delete_oldest(log, 1)
+    offset = log.snapshots.offsets[0] - 1
+    expected = set(log.producers) if is_repair else states[offset]
+    if is_repair:
+        log.replay_producers(offset, log.end_offset)
+    else:
+        log.truncate_to(offset)
+    assert set(log.producers) == expected
+    log.sync()
+    log.keeper.store_recovery_point(log, log.end_offset)
+    _, log = open_log(log.disk.kill())
+    assert set(log.producers) == expected
+
+
+def test_a_reset_forgets_the_producers_of_offloaded_batches():
+    log, _ = log_with_backlog()
+    log.reset_to(log.end_offset + 1)
+    assert not set(log.producers)
 
 
 @pytest.mark.parametrize(("txn_first_offset", "expected"), [(5, 5), (12, -1), (-1, -1)])
