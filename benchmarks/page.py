@@ -122,7 +122,7 @@ def _describe_origin(run: Run | None) -> str:
     if run is None:
         return "No results are recorded. `make bench` measures them on one machine."
     return (
-        f"All figures come from one commit of Strandline {run.version}, [compiled](guides/local.md#compile-the-broker) "
+        f"All results come from one commit of Strandline {run.version}, [compiled](guides/local.md#compile-the-broker) "
         f"as in the image, and from Apache Kafka {run.kafka_version}. They were measured on one machine: {run.machine}."
     )
 
