@@ -70,7 +70,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
     ProducerState,
-    entries_below,
+    entries_to_carry_over,
     load_producers,
     note_control_batch,
 )
@@ -1102,8 +1102,9 @@ class Log:
         )
         self.producers.settle_transactions(high_watermark)
         try:
-            aborted = [entry for entry in self._load_producers(offloaded) if entry.last_offset >= offset]
+            replayed_aborts = self._load_producers(offloaded)
             if gaps:
+                aborted = [entry for entry in replayed_aborts if entry.last_offset >= offset]
                 # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
                 for number, entries in groupby(aborted, lambda entry: self.segment_of(entry.last_offset)):
                     self.segments[number].index_for_transactions().correct(entries)
@@ -1114,15 +1115,42 @@ class Log:
                 previous.note_gap(offset, self.end_offset)
             raise
         self.producers.settle_transactions(high_watermark)
-        if offloaded:
+        if offloaded and self._are_indexed(replayed_aborts):
+            # A removed snapshot may have the new one's name. Until its file is gone, a truncation could load it.
+            self.changes.after(self._take_snapshot_if_idle)
+
+    def _take_snapshot_if_idle(self) -> None:
+        if not self.failed and not self.staged:
             self.take_snapshot()
+
+    def _are_indexed(self, replayed_aborts: list[AbortedTransaction]) -> bool:
+        """Return whether the transaction indexes agree with the aborts of a replay from the first segment.
+
+        They can differ between a repair and its verification. A snapshot would then keep recovery from correcting them.
+        """
+        try:
+            indexed_aborts = self.aborted_transactions(self.start_offset, ALL_SETTLED)
+        except KafkaError:
+            return False
+        by_marker = {entry.last_offset: entry for entry in indexed_aborts}
+        for replayed in replayed_aborts:
+            if replayed.last_offset < self.start_offset:
+                continue
+            indexed = by_marker.get(replayed.last_offset)
+            if indexed is None:
+                return False
+            # The replay cannot find a first batch that is offloaded.
+            began_locally = indexed.first_offset >= self.segments[0].base_offset
+            if began_locally and indexed.first_offset != replayed.first_offset:
+                return False
+        return True
 
     def _producers_to_carry_over(self, offset: int) -> list[ProducerEntry]:
         """Return the producers of offloaded batches, if they would be lost with the snapshots above `offset`."""
         first_offset = self.segments[0].base_offset
         if self.tier is None or any(first_offset <= snapshot <= offset for snapshot in self.snapshots):
             return []
-        return entries_below(self.producers, first_offset)
+        return entries_to_carry_over(self.producers, first_offset, self.compaction.offsets.compacted_below)
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1471,10 +1499,10 @@ class Log:
         # have found such gaps when it rebuilt a transaction index, so carry them over.
         newest_snapshot = self.snapshots.offsets[-1] if self.snapshots.offsets else 0
         earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
-        self._load_producers(offloaded)
+        replayed_aborts = self._load_producers(offloaded)
         if earlier_gaps:
             self.producers.add_earlier_gaps(earlier_gaps)
-        if offloaded:
+        if offloaded and self._are_indexed(replayed_aborts):
             self.take_snapshot()
         self.record_abort_counts()
         self._active_dirty = True

@@ -726,6 +726,22 @@ def entries_below(entries: Iterable[ProducerEntry], offset: int) -> list[Produce
     return earlier_entries
 
 
+def entries_to_carry_over(producers: ProducerState, offset: int, compacted_below: int) -> list[ProducerEntry]:
+    """Return the `entries_below` the first segment at `offset` that a replay from there can bring up to date.
+
+    A producer is omitted if a later batch may be in an offloaded gap, or may have been removed by compaction. Its
+    outdated entry would reject valid sequences, or keep a finished transaction open.
+    """
+    offloaded_gaps = [gap for gap in producers.replay_gaps if gap.first_offset < offset]
+    complete_from = max((gap.end_offset for gap in offloaded_gaps), default=0)
+    uncompacted = [
+        entry
+        for entry in producers
+        if not any(offset <= batch.last_offset < compacted_below for batch in entry.batches)
+    ]
+    return [entry for entry in entries_below(uncompacted, offset) if entry.last_offset >= complete_from]
+
+
 def load_producers(
     producers: ProducerState,
     segments: list[Segment],
