@@ -21,7 +21,7 @@ from strandline_broker.log.producers import (
     load_producers,
 )
 from strandline_broker.log.retention import delete_oldest
-from strandline_broker.tiering.past_producers import producers_at
+from strandline_broker.tiering.past_producers import _RECENT_STATES, producers_at
 
 DIRECTORY = "t-0"
 PRODUCER = ProducerEntry(7, 3, (), NOW_MS)
@@ -147,6 +147,24 @@ def test_the_producers_stay_known_while_a_backlog_is_offloaded():
         segments = log.segments[first : last + 1]
         offset = segments[-1].base_offset
         assert set(decode(producers_at(log, segments, list(log.snapshots), offset))) == states[offset]
+
+
+def test_two_uploads_can_evict_the_same_cached_state():
+    class ContendedCache(dict):
+        """Another thread evicts the oldest state right after each listing."""
+
+        def __iter__(self):
+            offsets = list(self.keys())
+            if len(offsets) > _RECENT_STATES:
+                del self[offsets[0]]
+            return iter(offsets)
+
+    log, states = log_with_backlog()
+    cache = ContendedCache()
+    for offset, expected in states.items():
+        segments = log.segments[: log.segment_of(offset) + 1]
+        assert set(decode(producers_at(log, segments, list(log.snapshots), offset, cache))) == expected
+    assert len(cache) == _RECENT_STATES
 
 
 def test_a_replay_from_below_all_snapshots_keeps_the_producers_of_offloaded_batches():
