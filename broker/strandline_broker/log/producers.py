@@ -671,6 +671,17 @@ class ProducerState:
             self._begin(entry.producer_id, entry.txn_first_offset)
         self.settle()
 
+    def load_keeping_ended(self, entries: Iterable[ProducerEntry], map_end_offset: int) -> None:
+        """Like `load`, but keep the unsettled transactions that have a marker, because a snapshot does not list them."""
+        replayed = self._transactions
+        self.load(entries, map_end_offset)
+        if replayed is None:
+            return
+        if self._transactions is None:
+            self._transactions = Transactions()
+        self._transactions.copy_ended(replayed)
+        self._update_unstable_offset()
+
 
 def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) -> None:
     """Evict producers, from the largest states first, until all states together have at most `max_producers`."""
@@ -797,45 +808,37 @@ def load_producers(
         producers.load(entries, offset)
         replay_from = offset
         break
+    if skipped:
+        replay_from = _replay_unsettled_markers(producers, segments, replay_from, skipped[-1], newest_entries)
     if replay_from < end_offset:
-        if skipped:
-            _replay_past_snapshot(producers, segments, replay_from, end_offset, newest_entries)
-        else:
-            replay(producers, segments, replay_from, end_offset)
+        replay(producers, segments, replay_from, end_offset)
         producers.end_deleted_gaps(start_offset)
     producers.map_end_offset = end_offset
     return candidates + skipped
 
 
-def _replay_past_snapshot(
+def _replay_unsettled_markers(
     producers: ProducerState,
     segments: list[Segment],
     start_offset: int,
-    end_offset: int,
+    snapshot_offset: int,
     snapshot: list[ProducerEntry],
-) -> None:
-    """Replay a range that includes the offset of `snapshot`, and leave no transaction open that has finished there.
+) -> int:
+    """Advance `producers` from `start_offset` to a later snapshot, and return the offset that the state has reached.
 
-    Compaction may have removed the marker of a transaction that is open at `start_offset`. The transaction would then
-    hold back the last stable offset forever, so the replay is repeated without it.
+    The replay supplies only the transactions that wait for the high watermark. All else comes from the snapshot, because
+    compaction may have removed batches and markers since it was taken.
+
+    If the range is damaged, the state stays at `start_offset`. The caller's replay then records the gaps, and holds back
+    the transactions whose markers may be in them.
     """
     initial_entries = list(producers)
-    replay(producers, segments, start_offset, end_offset)
+    replay(producers, segments, start_offset, snapshot_offset)
     if producers.replay_gaps:
-        return  # a marker may be in a gap, where the repair will find it
-    without_marker = _open_since_before(producers, start_offset) - _open_since_before(snapshot, start_offset)
-    if without_marker:
-        corrected_entries = [
-            entry.without_transaction() if entry.producer_id in without_marker else entry
-            for entry in initial_entries
-        ]
-        producers.load(corrected_entries, start_offset)
-        replay(producers, segments, start_offset, end_offset)
-
-
-def _open_since_before(entries: Iterable[ProducerEntry], offset: int) -> set[int]:
-    """Return the ids of the producers whose open transactions began below `offset`."""
-    return {entry.producer_id for entry in entries if 0 <= entry.txn_first_offset < offset}
+        producers.load(initial_entries, start_offset)
+        return start_offset
+    producers.load_keeping_ended(snapshot, snapshot_offset)
+    return snapshot_offset
 
 
 def replay(producers: ProducerState, segments: list[Segment], start_offset: int, end_offset: int) -> None:

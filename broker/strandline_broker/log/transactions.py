@@ -302,6 +302,15 @@ class Transactions:
                 AbortedTransaction(producer_id, first_offset, marker_offset, last_stable_offset)
             )
 
+    def copy_ended(self, other: Transactions) -> None:
+        """Replace the ended transactions with those of `other`. A transaction that is open here stays open."""
+        self._ended = OrderedDict(
+            (marker_offset, first_offset)
+            for marker_offset, first_offset in other._ended.items()
+            if first_offset not in self._open
+        )
+        self._unsettled = OrderedDict.fromkeys(sorted([*self._open, *self._ended.values()]))
+
     def forget(self, first_offset: int) -> None:
         """Drop an open transaction without a marker. `undo` does not bring it back."""
         del self._open[first_offset]
