@@ -737,6 +737,19 @@ def entries_below(entries: Iterable[ProducerEntry], offset: int) -> list[Produce
     return earlier_entries
 
 
+def read_offloaded_entries(first_segment: Segment, snapshots: list[int]) -> list[ProducerEntry]:
+    """Return the `entries_below` a log's first segment, from the oldest usable snapshot. Raises DiskError."""
+    for offset in snapshots:
+        if offset < first_segment.base_offset:
+            continue
+        try:
+            entries = decode(first_segment.disk.read_bytes(snapshot_path(first_segment.directory, offset)))
+        except (FileNotFoundError, CorruptSnapshot):
+            continue  # the scrub reports and replaces the file
+        return entries_below(entries, first_segment.base_offset)
+    return []
+
+
 def entries_to_carry_over(producers: ProducerState, offset: int, compacted_below: int) -> list[ProducerEntry]:
     """Return the `entries_below` the first segment at `offset` that a replay from there can bring up to date.
 

@@ -62,7 +62,7 @@ from strandline_broker.log.names import (
     file_name,
     split_name,
 )
-from strandline_broker.log.producers import ProducerState, load_producers
+from strandline_broker.log.producers import ProducerState, load_producers, read_offloaded_entries
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.small_files import ABORT_COUNTS, EPOCHS, FileState
@@ -510,6 +510,7 @@ class _Loader:
             first_offset,
             self.snapshots[-1],
             lambda _: None,
+            offloaded=read_offloaded_entries(self.segments[0], self.snapshots),
         )
         return producers
 
@@ -525,6 +526,7 @@ class _Loader:
             segment.base_offset,
             segment.next_offset,
             lambda _: None,
+            offloaded=read_offloaded_entries(self.segments[0], self.snapshots),
         )
         aborted = [
             transaction

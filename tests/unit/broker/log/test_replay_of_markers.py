@@ -89,3 +89,27 @@ def test_consumers_wait_for_each_marker_above_the_high_watermark(seed):
         log.producers.settle_transactions(high_watermark)
         unsettled = [first for first, marker in marker_offsets.items() if marker >= high_watermark]
         assert log.first_unstable_offset == min(unsettled, default=ALL_SETTLED)
+
+
+@pytest.mark.parametrize("high_watermark", [0, 4])
+@pytest.mark.parametrize("is_index_removed", [False, True], ids=["corrupt index", "removed index"])
+def test_a_rebuilt_index_has_an_abort_that_began_in_offloaded_batches(is_index_removed, high_watermark):
+    log = Log.open(SimDisk(), "t-0", CONFIG, now_ms=NOW_MS, clean=False, recovery_point=0)
+    log.start_tiering()
+    write(log, 7, 0, b"k", b"offloaded")
+    log.roll(NOW_MS)
+    end(log, 8)
+    log.take_snapshot()
+    end(log, 7)
+    log.roll(NOW_MS)
+    append(log, keyed([(b"k", b"later")]))
+    log.sync()
+    delete_oldest(log, 1)
+    log.snapshots.remove(log.start_offset)  # as after a backlog of uploads
+    index_path = log.segments[0].transactions.path
+    if is_index_removed:
+        log.disk.remove(index_path)
+    else:
+        dict(log.disk.files())[index_path].flip(0)
+
+    assert aborted(restart(log, high_watermark)) == [(7, 0, 2)]
