@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -25,6 +26,7 @@ JARS = (
     "jackson-annot",
 )
 JAVA = (
+    "env", "LD_LIBRARY_PATH=/data/lib",
     "/data/jre/bin/java", "-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/data:/data/*",
     "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:///var/run/kafka/token",
 )  # fmt: skip
@@ -47,6 +49,15 @@ def build_program(source: Path, folder: Path) -> Path:
         ("jlink", "--add-modules", JAVA_MODULES, "--output", content / "jre"),
     ):
         subprocess.run([str(word) for word in command], check=True, timeout=300)
+    copy_cpp_runtime(content)
     for jar in jars:
         shutil.copy(jar, content)
     return content
+
+
+def copy_cpp_runtime(content: Path) -> None:
+    """Copy the C++ libraries that the JVM in `content/jre` needs to `content/lib`, because a small image may lack them."""
+    linked = subprocess.check_output(["ldd", content / "jre/lib/server/libjvm.so"], text=True, timeout=60)
+    (content / "lib").mkdir()
+    for library in re.findall(r"=> (/\S+/lib(?:stdc\+\+|gcc_s)\.so\S*)", linked):
+        shutil.copy(library, content / "lib")

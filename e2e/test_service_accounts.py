@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import base64
 import json
-import re
-import shutil
 import subprocess
 import threading
 import time
@@ -27,6 +25,7 @@ from tests.harness.net.certificates import Authority
 from e2e.demo import Demo
 from e2e.environment import ROOT
 from e2e.installation import remove_namespace
+from e2e.java import JAVA_MODULES, copy_cpp_runtime
 from e2e.kube import Kube, is_ready, pack, wait_for
 
 pytestmark = pytest.mark.e2e
@@ -38,11 +37,7 @@ PROGRAMS = ROOT / "e2e" / "client"
 TOKEN_S = 600
 WORKING_S = 300.0
 REFUSED_S = 5.0
-# The Java modules that Kafka's client needs, and the jars of the client.
-JAVA_MODULES = (
-    "java.base,java.logging,java.management,java.naming,java.security.jgss,java.security.sasl,jdk.crypto.ec,"
-    "jdk.unsupported"
-)
+# The jars of Kafka's client.
 JARS = (
     "kafka-clients",
     "slf4j-api",
@@ -163,11 +158,10 @@ def _java(folder: Path) -> tuple[str, ...]:
         raise NotHereError(str(missing)) from None
     _build("javac", "-d", folder, "-cp", ":".join(map(str, jars)), PROGRAMS / "RoundTrip.java")
     _build("jlink", "--add-modules", JAVA_MODULES, "--strip-debug", "--output", folder / "jre")
-    # A distribution's JVM links to the C++ runtime, which a small image may lack.
-    (folder / "lib").mkdir()
-    linked = _build("ldd", folder / "jre/lib/server/libjvm.so")
-    for library in re.findall(r"=> (/\S+/lib(?:stdc\+\+|gcc_s)\.so\S*)", linked):
-        shutil.copy(library, folder / "lib")
+    try:
+        copy_cpp_runtime(folder)
+    except (FileNotFoundError, subprocess.CalledProcessError) as error:
+        raise NotHereError(str(error)) from None
     for jar in jars:
         (folder / jar.name).write_bytes(jar.read_bytes())
     return JAVA
