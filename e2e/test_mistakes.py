@@ -220,6 +220,39 @@ def test_a_storage_class_that_does_not_exist(operator: Kube, shop: Shop) -> None
     _healed("a storage class that does not exist", said, time.monotonic() - began)
 
 
+def test_a_storage_class_whose_driver_is_missing(operator: Kube, shop: Shop) -> None:
+    """The scheduler waits for the volume without reporting anything, as on EKS without the EBS add-on."""
+    name = "driverless"
+    storage_class = {
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": f"strandline-e2e-{name}"},
+        "provisioner": "missing.csi.example.org",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    }
+    working_class = operator.kubectl(
+        "get", "pvc", "data-shop-broker-0", "--namespace", NAMESPACE, "--output=jsonpath={.spec.storageClassName}"
+    )  # fmt: skip
+    wrong = Shop(operator, shop.folder, Demo(operator, NAMESPACE, name))
+
+    def apply(class_name: str) -> None:
+        spec = {"replicas": 1, "rack": {"topologyKey": "kubernetes.io/hostname"}}
+        wrong.apply("Cluster", name, {**spec, "storage": {"size": "1Gi", "className": class_name}})
+
+    operator.with_objects([storage_class], "apply")
+    try:
+        apply(f"strandline-e2e-{name}")
+        time.sleep(60.0)  # a volume may take this long without being reported
+        said = wrong.says(f"kubectl describe pvc data-{name}-broker-0")
+        operator.kubectl("delete", "clusters.strandline.io", name, "--namespace", NAMESPACE, "--timeout=60s")
+        began = time.monotonic()
+        apply(working_class)
+        wrong.cluster.wait_until_ready(HEALED_S)
+        _healed("a storage class whose driver is missing", said, time.monotonic() - began)
+    finally:
+        operator.with_objects([storage_class], "delete")
+
+
 def test_a_paused_cluster_stays_as_it_is(shop: Shop) -> None:
     annotate = ("annotate", "clusters.strandline.io", "shop", "--namespace", NAMESPACE, "--overwrite")
     before = shop.pods()

@@ -26,7 +26,12 @@ from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.plan import Blocked
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
-from strandline_operator.kubernetes.pod_progress import long_init_container, silent_failure, stall_time_of
+from strandline_operator.kubernetes.pod_progress import (
+    long_init_container,
+    long_wait_for_scheduler,
+    silent_failure,
+    stall_time_of,
+)
 from strandline_operator.kubernetes.pods import broker_id_of, waiting_reason
 from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
@@ -155,7 +160,12 @@ def pod_problems(
         name, broker_id = pod["metadata"]["name"], broker_id_of(pod)
         if broker_id is not None and may_remove(state, broker_id):
             continue
-        reason = waiting_reason(pod) or long_init_container(pod, now_ms) or warnings.get(name, "")
+        reason = (
+            waiting_reason(pod)
+            or long_init_container(pod, now_ms)
+            or warnings.get(name, "")
+            or long_wait_for_scheduler(pod, now_ms)
+        )
         if broker_id in leaving:
             if reason:
                 problems[name] = _not_running(name, reason, Effect.CHANGING, NEVER)

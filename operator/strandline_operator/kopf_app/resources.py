@@ -630,7 +630,9 @@ class ResourceLoop:
         await self._execute_all(steps, observed, skip_stateful_set=False)
         problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
         if with_pod:
-            problems += await restore_pod_problems(self._client, blueprint, self._newest_warning)
+            problems += await restore_pod_problems(
+                self._client, blueprint, self._newest_warning, self._now_ms()
+            )
         self._report_status(blueprint, observed, (*problems, *self._rejected))
         return _SLOW_POLL_S
 

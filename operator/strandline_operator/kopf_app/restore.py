@@ -23,7 +23,7 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
-from strandline_operator.kubernetes.pod_progress import stall_time_of
+from strandline_operator.kubernetes.pod_progress import long_wait_for_scheduler, stall_time_of
 from strandline_operator.kubernetes.pods import never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_set_name
 
@@ -80,9 +80,9 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
 
 
 async def restore_pod_problems(
-    client: KubernetesClient, blueprint: Blueprint, newest_warning: Callable[..., Awaitable[str]]
+    client: KubernetesClient, blueprint: Blueprint, newest_warning: Callable[..., Awaitable[str]], now_ms: int
 ) -> list[Problem]:
-    """Return a problem if Kubernetes reports a reason why the restore pod is not running.
+    """Return a problem if there is a known reason why the restore pod is not running.
 
     The reason comes from the pod's status, or else from an Event. `newest_warning` takes an object's kind and name, and
     returns the message of its newest warning Event since the given time, or an empty string.
@@ -97,7 +97,7 @@ async def restore_pod_problems(
     else:
         reason = waiting_reason(pod)
         if not reason and never_ran(pod):
-            reason = await newest_warning("Pod", name, since=since)
+            reason = await newest_warning("Pod", name, since=since) or long_wait_for_scheduler(pod, now_ms)
     if not reason:
         return []
     message = f"the restore pod {name} is not running: {reason[:_MAX_REASON_LENGTH]}"

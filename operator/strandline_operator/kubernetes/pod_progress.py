@@ -42,8 +42,8 @@ FAILURE_DEADLINE_MS: Final = 90_000
 # An autoscaler needs several minutes for a node, and a volume needs six minutes to leave a failed node.
 WAIT_DEADLINE_MS: Final = 600_000
 INIT_DEADLINE_MS: Final = 3_600_000
-# The status mentions an init container once it has run for this long.
-_LONG_INIT_MS: Final = 60_000
+# The status mentions an init container or the scheduler once a pod has waited for it this long.
+_LONG_WAIT_MS: Final = 60_000
 # A container that has crashed repeatedly counts as failing until it has run for this long.
 _PROBATION_MS: Final = 60_000
 
@@ -69,10 +69,33 @@ def stall_time_of(pod: Object) -> float:
 def long_init_container(pod: Object, now_ms: int) -> str:
     """Describe an init container that has kept the pod waiting for a long time, or return an empty string."""
     status = _running_init_container(pod)
-    if status is None or _running_for_less_than(status, _LONG_INIT_MS, now_ms):
+    if status is None or _running_for_less_than(status, _LONG_WAIT_MS, now_ms):
         return ""
     name, metadata = status["name"], pod["metadata"]
     return f"init container {name} has not finished; see kubectl logs {metadata['name']} --container {name}"
+
+
+def long_wait_for_scheduler(pod: Object, now_ms: int) -> str:
+    """Describe a pod that the scheduler has neither placed nor rejected for a long time, or return an empty string.
+
+    The scheduler waits ten minutes for a new volume before it reports anything, for example if the CSI driver is missing.
+    """
+    status, created_at = pod.get("status") or {}, pod["metadata"].get("creationTimestamp")
+    spec = pod.get("spec") or {}
+    is_undecided = (
+        status.get("phase") == "Pending" and not status.get("conditions") and not spec.get("nodeName")
+    )
+    if not is_undecided or not created_at or now_ms < parse_time_ms(created_at) + _LONG_WAIT_MS:
+        return ""
+    waiting = f"the scheduler {spec.get('schedulerName', 'default-scheduler')} has not given it a node"
+    claim_names = [
+        volume["persistentVolumeClaim"]["claimName"]
+        for volume in spec.get("volumes") or ()
+        if "persistentVolumeClaim" in volume
+    ]
+    if not claim_names:
+        return f"{waiting}; check that this scheduler runs"
+    return f"{waiting}, and may be waiting for a volume; see kubectl describe pvc {' '.join(claim_names)}"
 
 
 def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
@@ -120,8 +143,11 @@ def waiting_since(pod: Object) -> str:
 
 def _last_progress_ms(pod: Object) -> int | None:
     times = [pod["metadata"].get("creationTimestamp")]
-    conditions = (pod.get("status") or {}).get("conditions") or ()
-    times += (condition.get("lastTransitionTime") for condition in conditions)
+    for condition in (pod.get("status") or {}).get("conditions") or ():
+        # A failure to schedule is no progress. The scheduler may report it only after ten minutes.
+        is_unscheduled = condition.get("type") == "PodScheduled" and condition.get("status") == "False"
+        if not is_unscheduled:
+            times.append(condition.get("lastTransitionTime"))
     return max((parse_time_ms(time) for time in times if time), default=None)
 
 

@@ -44,6 +44,11 @@ def summary(pod, seconds, *, warnings=None, holds_lease=False, **options):
     return {entry["type"]: entry["message"] for entry in shown if entry["status"] == "True"}
 
 
+def unscheduled_pod(**spec):
+    """Return a pod on which the scheduler has reported nothing."""
+    return unready_pod({}) | {"spec": spec, "status": {"phase": "Pending"}}
+
+
 def crashed(seconds):
     return {"restartCount": 4, "lastState": {"terminated": {"exitCode": 1, "finishedAt": at(seconds)}}}
 
@@ -51,6 +56,9 @@ def crashed(seconds):
 INITIALIZING = unready_pod(
     {"waiting": {"reason": "PodInitializing"}},
     initContainerStatuses=[{"name": "restore-wait", "state": {"running": {"startedAt": at(0)}}}],
+)
+AWAITS_VOLUME = unscheduled_pod(
+    volumes=[{"emptyDir": {}}, {"persistentVolumeClaim": {"claimName": "data-demo-broker-0"}}]
 )
 SCHEDULED_LATE = [{"type": "PodScheduled", "status": "True", "lastTransitionTime": at(500)}]
 
@@ -62,6 +70,9 @@ SCHEDULED_LATE = [{"type": "PodScheduled", "status": "True", "lastTransitionTime
         (unready_pod(PULL_FAILS, conditions=SCHEDULED_LATE), 590, "no such image"),
         (unready_pod({"running": {"startedAt": at(80)}}, broker=crashed(40)), 90, "keeps restarting"),
         (unready_pod({}, conditions=[UNSCHEDULABLE]), 600, "no node"),
+        (unready_pod({}, conditions=[UNSCHEDULABLE | {"lastTransitionTime": at(590)}]), 600, "no node"),
+        (AWAITS_VOLUME, 600, "kubectl describe pvc data-demo-broker-0"),
+        (unscheduled_pod(schedulerName="volcnao"), 600, "the scheduler volcnao"),
         (unready_pod({"running": {}}, broker={"started": True}), 600, "lost its Lease"),
         (INITIALIZING, 3600, "init container restore-wait"),
     ],
@@ -94,6 +105,12 @@ def test_a_slow_start_does_not_stall(pod, holds_lease):
 def test_an_init_container_is_named_after_a_minute():
     assert "PodsNotRunning" not in summary(INITIALIZING, 59)
     assert "init container restore-wait" in summary(INITIALIZING, 60)["Reconciling"]
+
+
+def test_a_claim_that_the_scheduler_may_await_is_named_after_a_minute():
+    assert "PodsNotRunning" not in summary(AWAITS_VOLUME, 59)
+    assert "data-demo-broker-0" in summary(AWAITS_VOLUME, 60)["Reconciling"]
+    assert "PodsNotRunning" not in summary(unscheduled_pod(nodeName="n1"), 60)
 
 
 def test_a_pod_that_a_revert_will_replace_does_not_stall():

@@ -1,6 +1,7 @@
 """While a Cluster is restored, the operator runs the restore pod instead of the brokers."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.harness.operator.kopf_app.bench import ROOT, bench
@@ -15,7 +16,8 @@ from strandline_cluster.restore_status import (
     RestorePhase,
     RestoreStatus,
 )
-from strandline_cluster.validation.quantity import parse_quantity
+from strandline_cluster.validation.quantity import format_time, parse_quantity
+from strandline_operator.kopf_app.restore import restore_pod_problems
 from strandline_operator.kubernetes.restore_pod import restore_children
 from strandline_tiered.restore.spool import SPOOL_BYTES
 
@@ -167,3 +169,16 @@ def test_the_restore_pod_neither_repels_nor_awaits_the_brokers(kind):
 @pytest.mark.parametrize("rules", ["none", {"requiredDuringSchedulingIgnoredDuringExecution": ["node"]}])
 def test_a_malformed_affinity_is_left_for_the_api_server_to_reject(rules):
     assert restore_affinity({"podAntiAffinity": rules}) == {"podAntiAffinity": rules}
+
+
+def test_a_restore_pod_that_no_scheduler_takes_is_reported_after_a_minute():
+    pod = {
+        "metadata": {"creationTimestamp": format_time(0)},
+        "spec": {"schedulerName": "volcnao"},
+        "status": {"phase": "Pending"},
+    }
+    client, no_warning = AsyncMock(get=AsyncMock(return_value=pod)), AsyncMock(return_value="")
+    blueprint = blueprint_of_spec({"replicas": 1})
+    assert not asyncio.run(restore_pod_problems(client, blueprint, no_warning, 59_000))
+    (problem,) = asyncio.run(restore_pod_problems(client, blueprint, no_warning, 60_000))
+    assert "the scheduler volcnao" in problem.message
