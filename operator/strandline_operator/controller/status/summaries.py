@@ -213,7 +213,10 @@ def _planned_absences(world: World, missing: set[int], problems: Sequence[Proble
     restarting = {problem.broker for problem in problems if problem.reason is Reason.ROLLING_UPDATE}
     # A broker that is still being removed starts again as a new one.
     failed = world.leases.keys() - world.alive - world.state.leaving.keys()
-    joining = missing - failed - (world.state.spread_over or frozenset())
+    # If a scale-up is reverted, its pods are still reported until their brokers are marked as leaving.
+    reported = {problem.broker for problem in problems if problem.broker is not None}
+    surplus = reported.difference(range(world.cluster.replicas))
+    joining = (missing | surplus) - failed - (world.state.spread_over or frozenset())
     # A restarted broker may hold its Lease again while its pod's status is still outdated.
     return joining.union(broker_id for broker_id in restarting if broker_id is not None)
 

@@ -199,3 +199,32 @@ def test_reconciling_has_no_gap_between_new_brokers_and_their_rebalance(monkeypa
         return early
 
     assert staged(scenario) == []
+
+
+@pytest.mark.parametrize("replicas", [5, 6])
+def test_a_cluster_stays_ready_when_a_scale_up_that_awaits_volumes_is_reduced(replicas):
+    async def scenario(stage):
+        put, serve, readiness = stage.api.put, stage.serve, set()
+
+        async def leave_new_pods_unscheduled(path, obj):
+            if path.startswith(PODS) and path not in stage.api.objects:
+                metadata = obj["metadata"] | {"creationTimestamp": format_time(stage.now_ms() - 60_000)}
+                obj = AWAITS_VOLUME | {"metadata": metadata}
+            return await put(path, obj)
+
+        async def serve_old_brokers(broker_id, life):
+            if broker_id < 5:
+                await serve(broker_id, life)
+
+        stage.api.put, stage.serve = leave_new_pods_unscheduled, serve_old_brokers
+        stage.end = lambda broker_id: stage.api.remove(f"{PODS}/demo-broker-{broker_id}")
+        stage.server.on_change = lambda *_: readiness.add("Ready" in shown(stage))
+        await stage.scale(7)
+        await asyncio.sleep(3)
+        assert "PodsNotRunning" in shown(stage)
+        await stage.scale(replicas)
+        await asyncio.sleep(5)
+        assert len(stage.pods()) == replicas
+        return readiness
+
+    assert staged(scenario) == {True}
