@@ -46,6 +46,7 @@ INIT_DEADLINE_MS: Final = 3_600_000
 _LONG_WAIT_MS: Final = 60_000
 # A container that has crashed repeatedly counts as failing until it has run for this long.
 _PROBATION_MS: Final = 60_000
+_DEFAULT_SCHEDULER: Final = "default-scheduler"
 
 
 def stall_time_of(pod: Object) -> float:
@@ -80,6 +81,8 @@ def long_wait_for_scheduler(pod: Object, now_ms: int) -> str:
 
     The scheduler waits ten minutes for a new volume before it reports anything, for example if the CSI driver is missing.
     """
+    if pod["metadata"].get("deletionTimestamp"):
+        return ""
     status, created_at = pod.get("status") or {}, pod["metadata"].get("creationTimestamp")
     spec = pod.get("spec") or {}
     is_undecided = (
@@ -87,15 +90,18 @@ def long_wait_for_scheduler(pod: Object, now_ms: int) -> str:
     )
     if not is_undecided or not created_at or now_ms < parse_time_ms(created_at) + _LONG_WAIT_MS:
         return ""
-    waiting = f"the scheduler {spec.get('schedulerName', 'default-scheduler')} has not given it a node"
+    scheduler = spec.get("schedulerName", _DEFAULT_SCHEDULER)
+    message = f"the scheduler {scheduler} has not given it a node"
     claim_names = [
         volume["persistentVolumeClaim"]["claimName"]
         for volume in spec.get("volumes") or ()
         if "persistentVolumeClaim" in volume
     ]
-    if not claim_names:
-        return f"{waiting}; check that this scheduler runs"
-    return f"{waiting}, and may be waiting for a volume; see kubectl describe pvc {' '.join(claim_names)}"
+    if scheduler != _DEFAULT_SCHEDULER or not claim_names:
+        message += "; check that this scheduler runs"
+    if claim_names:
+        message += f"; it may be waiting for a volume, see kubectl describe pvc {' '.join(claim_names)}"
+    return message
 
 
 def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
@@ -107,7 +113,9 @@ def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
     if is_ready(pod):
         return ""
     if pod["metadata"].get("deletionTimestamp"):
-        return f"it does not terminate; check its node {(pod.get('spec') or {}).get('nodeName', '')}"
+        node_name = (pod.get("spec") or {}).get("nodeName")
+        suspect = f"node {node_name}" if node_name else "finalizers"
+        return f"it does not terminate; check its {suspect}"
     restarted = _restarted_container(pod)
     if restarted is not None:
         # A container in a crash loop runs briefly at every attempt, which must not clear the `Stalled` condition.

@@ -113,6 +113,20 @@ def test_a_claim_that_the_scheduler_may_await_is_named_after_a_minute():
     assert "PodsNotRunning" not in summary(unscheduled_pod(nodeName="n1"), 60)
 
 
+def test_a_broker_with_another_scheduler_gets_advice_on_the_scheduler_and_the_claim():
+    pod = unscheduled_pod(schedulerName="volcnao", **AWAITS_VOLUME["spec"])
+    message = summary(pod, 60)["Reconciling"]
+    assert "check that this scheduler runs" in message
+    assert "kubectl describe pvc data-demo-broker-0" in message
+
+
+def test_the_scheduler_is_not_blamed_for_a_deleted_pod():
+    pod = unscheduled_pod()
+    pod["metadata"] |= {"deletionTimestamp": at(10), "finalizers": ["example.org/hold"]}
+    assert "PodsNotRunning" not in summary(pod, 60)
+    assert "does not terminate; check its finalizers" in summary(pod, 610)["Stalled"]
+
+
 def test_a_pod_that_a_revert_will_replace_does_not_stall():
     reverted = {"metadata": {"generation": 3}, "status": {"observedGeneration": 3, "updateRevision": "two"}}
     assert "Stalled" not in summary(unready_pod(PULL_FAILS), 600, stateful_set=reverted)
