@@ -36,12 +36,16 @@ def racks(demo: Demo, kube: Kube) -> Iterator[dict[int, str]]:
     }
     demo.wait_until_ready()
     before = {pod.uid for pod in demo.brokers()}
-    with Underway(demo), demo.staying_ready():
-        demo.patch({"pod": {"sidecars": [sidecar]}, "rack": {"topologyKey": key, "followerReads": True}})
-        wait_for(lambda: before.isdisjoint(pod.uid for pod in demo.brokers()), 2 * READY_S, "new pods", 1.0)
-        demo.wait_until_ready()
-    yield {pod.broker_id: labels[pod.node][key] for pod in demo.brokers()}
-    demo.patch({"pod": None, "rack": None})
+    try:
+        with Underway(demo), demo.staying_ready():
+            demo.patch({"pod": {"sidecars": [sidecar]}, "rack": {"topologyKey": key, "followerReads": True}})
+            wait_for(
+                lambda: before.isdisjoint(pod.uid for pod in demo.brokers()), 2 * READY_S, "new pods", 1.0
+            )
+            demo.wait_until_ready()
+        yield {pod.broker_id: labels[pod.node][key] for pod in demo.brokers()}
+    finally:
+        demo.patch({"pod": None, "rack": None})
 
 
 @pytest.mark.usefixtures("racks")
