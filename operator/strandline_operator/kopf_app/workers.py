@@ -322,7 +322,7 @@ def _pod_problems(worker: WorkerKind, deployment: Object, pods: list[Object]) ->
     reasons += [
         condition.get("message", "") for condition in conditions if condition.get("type") == "ReplicaFailure"
     ]
-    reason = next(filter(None, reasons), "it is starting, or its node does not respond")
+    reason = next(filter(None, reasons), "it is being scheduled or started, or its node does not respond")
     message = f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON_LENGTH]}"
     stalls_at_ms = max(map(stall_time_of, pods), default=None)
     return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]
