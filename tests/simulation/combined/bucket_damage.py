@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation.bucket import short
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
+from tests.simulation.loop import current_process
 from tests.simulation.schedule import TopicPlan
 
 from strandline_broker.log import retention
@@ -54,8 +55,9 @@ class _Misreads:
     Every other read of the file is intact, so the upload must verify the very bytes that it sends.
     """
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: Journal, world: World) -> None:
         self._journal = journal
+        self._world = world
         self.is_armed = False
         self._source: FileSource | None = None
 
@@ -65,11 +67,18 @@ class _Misreads:
         def misread(source: FileSource, start: int, length: int) -> bytes:
             if self.is_armed and f"{KEPT}-0/" in source._file.path:
                 self.is_armed, self._source = False, source
-                self._journal.count("segments misread")
+                self._note_misread()
             data = read(source, start, length)
             return _flipped(data, source.size - 1 - start) if source is self._source else data
 
         return [(FileSource, "read", misread)]
+
+    def _note_misread(self) -> None:
+        """Record the fault. Its broker rejects fetches of the batch until a repair has read the batch again."""
+        for node in self._world.cluster.nodes:
+            if node.process is current_process():
+                self._journal.causes.damaged_batches.add((node.id, KEPT))
+        self._journal.count("segments misread")
 
 
 def _flipped(data: bytes, position: int) -> bytes:
@@ -98,7 +107,7 @@ class BucketDamage(Feature):
         # The kind of each object that was damaged at rest, and the entries of the segments among them.
         self._kinds: dict[str, str] = {}
         self._entries: dict[str, Entry] = {}
-        self._misreads = _Misreads(self.journal)
+        self._misreads = _Misreads(self.journal, world)
         kinds = {step.kind for step in world.schedule.steps}
         self._bucket.checks_checksums = not kinds & {"damage-object", "corrupt-upload"}
 
