@@ -171,12 +171,15 @@ class CoordinatorGate:
         link = self._links.setdefault(coordinator, BrokerLink(coordinator, self._connect))
         in_flight: list[_Check] = []
         try:
-            while queue:
-                in_flight = _dequeue_batch(queue)
+            while in_flight := _dequeue_batch(queue):
+                body = _request(in_flight)
                 try:
-                    response = await link.request(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(in_flight))
-                except PeerError as error:
-                    logger.info("cannot reach a transaction coordinator: %s", error)
+                    # The callers stop waiting by then, and a dead connection must not block the later checks.
+                    async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                        response = await link.request(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, body)
+                except (PeerError, TimeoutError) as error:
+                    cause = str(error) or f"broker {coordinator}: no response within {REQUEST_TIMEOUT_S:g} s"
+                    logger.info("cannot reach a transaction coordinator: %s", cause)
                     for check in in_flight:
                         check.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
                     continue

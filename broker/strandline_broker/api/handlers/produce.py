@@ -592,10 +592,14 @@ class ProduceHandler:
             partitions[name] = partition
         adds_partitions = operation.version >= FIRST_WITH_IMPLICIT_ADD
         gate = self._gate
+        errors: dict[Partition, KafkaError] = {}
 
         async def verify() -> Mapping[TxnPartition, ErrorCode]:
             for batch in unverified:
-                batch.verification = _verify(batch.partition, batch.batch, operation.version)
+                try:
+                    batch.verification = _verify(batch.partition, batch.batch, operation.version)
+                except KafkaError as error:
+                    errors[batch.partition] = error
             return await gate.admit(
                 transactional_id, producer_id, epoch, list(partitions), add=adds_partitions
             )
@@ -605,7 +609,6 @@ class ProduceHandler:
                 codes = await retry_while_concurrent(verify)
         except TimeoutError:
             codes = {}
-        errors = {}
         for name, partition in partitions.items():
             code = codes.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
             if code is not ErrorCode.NONE:
@@ -686,6 +689,9 @@ class ProduceHandler:
                 "the broker's clock has jumped, and other brokers must confirm it; retry",
             )
         if partition is not None:
+            if error.code is ErrorCode.NOT_ENOUGH_REPLICAS and not partition.is_leader:
+                # A producer would retry on this broker until its records expire, without refreshing its metadata.
+                error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             partition.note_rejected(error.code)
             self.failures.produce_failed(partition, error.code, error.message)
         leader = None
@@ -803,7 +809,12 @@ def _verify(partition: Partition, records: memoryview, version: int) -> Verifica
         raise KafkaError(
             ErrorCode.INVALID_RECORD, f"sequence {sequence} from producer {producer_id} in a transaction"
         )
-    return partition.verify(producer_id, epoch, sequence, bumps_epoch=version >= FIRST_WITH_IMPLICIT_ADD)
+    # A follower notes the sequence too, so that a later batch cannot overtake this one if the follower is elected.
+    bumps_epoch = version >= FIRST_WITH_IMPLICIT_ADD
+    verification = partition.verify(producer_id, epoch, sequence, bumps_epoch=bumps_epoch)
+    if not partition.is_leader:
+        raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+    return verification
 
 
 def _transaction_error(code: ErrorCode, version: int) -> KafkaError:

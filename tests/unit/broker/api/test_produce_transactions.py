@@ -11,6 +11,7 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.api.produce_support import Bench
 from tests.harness.log.support import NOW_MS, make_batch, many_records
+from tests.harness.replica.support import lead_alone
 
 from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -174,6 +175,53 @@ def test_a_batch_after_a_rejected_one_must_be_retried_in_order() -> None:
         assert late == [(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)], "to be sent again, in order"
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(NONE, 0)]
         assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 1)]
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("version", [9, 12])
+def test_a_follower_redirects_the_producer_without_the_coordinator(version: int) -> None:
+    async def scenario() -> None:
+        gate = Gate(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        bench = Bench(gate=gate)
+        bench.partitions[0].resign(1, 2)
+        assert await outcome(bench, bench.send(batch(), version=version, transactional_id="app")) == [
+            (ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)
+        ]
+        assert not gate.asked
+
+    virtual_run.run(scenario())
+
+
+@pytest.mark.parametrize("code", [ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.CONCURRENT_TRANSACTIONS])
+def test_a_leader_that_resigns_during_the_verification_redirects_the_producer(code: ErrorCode) -> None:
+    async def scenario() -> None:
+        gate = Gate(code)
+        gate.word.clear()
+        bench = Bench(gate=gate)
+        pending = bench.send(batch(), batch(), transactional_id="app")
+        while not gate.asked:
+            await asyncio.sleep(0)
+        bench.partitions[0].resign(1, 2)
+        gate.word.set()
+        assert await outcome(bench, pending) == [
+            (ErrorCode.NOT_LEADER_OR_FOLLOWER, -1),
+            (ErrorCode.NOT_ENOUGH_REPLICAS, -1),
+        ]
+        assert not bench.connection.closed
+
+    virtual_run.run(scenario())
+
+
+def test_a_batch_cannot_overtake_one_that_was_rejected_before_the_election() -> None:
+    async def scenario() -> None:
+        bench = Bench(gate=Gate())
+        bench.partitions[0].resign(1, 2)
+        await bench.answer(bench.send(batch(), transactional_id="app"))
+        lead_alone(bench.partitions[0], 3)
+        late = await outcome(bench, bench.send(batch(1), transactional_id="app"))
+        assert late == [(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)]
+        assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(NONE, 0)]
 
     virtual_run.run(scenario())
 

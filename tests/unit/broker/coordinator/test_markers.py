@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, cast
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.api.support import lease, led, partition_set
 from tests.harness.coordinator.support import run
 
@@ -284,3 +285,19 @@ def test_an_unreachable_coordinator_is_reported_as_unavailable(monkeypatch: pyte
         assert await gate_to(Peer(admitted)).admit("x", *PRODUCER, [TxnPartition("t", 0)], add=True) == away
 
     run(scenario())
+
+
+def test_a_dead_connection_does_not_block_later_checks() -> None:
+    class DeadAtFirst(Peer):
+        async def request(self, key: ApiKey, version: int, body: bytes) -> memoryview:
+            if self.connections == 1:
+                await asyncio.Event().wait()
+            return await super().request(key, version, body)
+
+    async def scenario() -> None:
+        gate, partition = gate_to(DeadAtFirst(admitted)), TxnPartition("t", 0)
+        for code in (ErrorCode.COORDINATOR_NOT_AVAILABLE, NONE):
+            assert await gate.admit("x", *PRODUCER, [partition], add=True) == {partition: code}
+        await gate.close()
+
+    virtual_run.run(scenario())
