@@ -7,6 +7,7 @@ operations*, which the broker reports with the description of a topic or of the 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 _PERMISSION_TIMEOUT_S = 5.0
 """Shorter than the usual timeout, so that a controller that is down does not delay the command for long."""
+_REFRESH_TIMEOUT_S = 2.0
 
 
 def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:
@@ -65,6 +67,15 @@ def read_brokers(admin: AdminClient) -> Any:
 def all_topics(admin: AdminClient) -> Mapping[str, TopicMetadata]:
     """Return the metadata of the topics that the user may describe."""
     return admin.list_topics(timeout=TIMEOUT_S).topics
+
+
+def refresh_leaders(admin: AdminClient) -> None:
+    """Update librdkafka's metadata cache, which otherwise remembers for minutes that a partition has no leader."""
+    from confluent_kafka import KafkaException
+
+    # A request for one topic could auto-create it. After a failure, the caller's next request reports the error.
+    with contextlib.suppress(KafkaException):
+        admin.list_topics(timeout=_REFRESH_TIMEOUT_S)
 
 
 def lookup_topic(admin: AdminClient, topic: str, *, with_permissions: bool = False) -> Any:

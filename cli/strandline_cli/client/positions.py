@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import click
 
 from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.lookups import refresh_leaders
 from strandline_cli.client.offsets import name_offsets
 from strandline_cli.client.results import is_error, result_of
 from strandline_cli.output import warn
@@ -222,23 +223,26 @@ def list_offsets(
     """
     from confluent_kafka import KafkaError
 
-    # librdkafka does not retry these errors, which a leader returns while it takes over or loads its log.
-    loading = (
+    # librdkafka does not retry these errors, which occur during an election and while a leader loads its log.
+    retriable = (
         KafkaError.NOT_LEADER_FOR_PARTITION,
         KafkaError.LEADER_NOT_AVAILABLE,
         KafkaError.OFFSET_NOT_AVAILABLE,
+        KafkaError.FENCED_LEADER_EPOCH,
+        KafkaError.UNKNOWN_LEADER_EPOCH,
     )
     futures: dict[Partition, Future[Any]] = {}
     pending = list(partitions)
     backoff, paused_s = Backoff(random.SystemRandom(), first_s=0.2, cap_s=4.0), 0.0
     while True:
         futures |= _request_offsets(admin, [pending], at, TIMEOUT_S, committed=committed)
-        pending = [partition for partition, future in futures.items() if is_error(future, *loading)]
+        pending = [partition for partition, future in futures.items() if is_error(future, *retriable)]
         if not pending or paused_s >= _RETRY_FOR_S:
             break
         pause_s = backoff.next_s()
         sleep(pause_s)
         paused_s += pause_s
+        refresh_leaders(admin)
     offsets = {}
     for (topic, number), future in futures.items():
         if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
@@ -338,7 +342,7 @@ def _require_response(future: Future[Any]) -> Future[Any]:
     """Return a finished future, which has failed unless the partition's leader has responded.
 
     If librdkafka cannot connect to a leader, it reports success with the offset OFFSET_INVALID. Callers would take such a
-    partition for empty.
+    partition for empty. If no partition of a call has a leader, it fails the whole call with `_NOENT`.
     """
     from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 
@@ -346,6 +350,8 @@ def _require_response(future: Future[Any]) -> Future[Any]:
         error = KafkaError(KafkaError._TIMED_OUT, "no response from the leader")
     elif future.exception() is None and future.result().offset == OFFSET_INVALID:
         error = KafkaError(KafkaError._TRANSPORT, "the leader cannot be reached")
+    elif is_error(future, KafkaError._NOENT):
+        error = KafkaError(KafkaError.LEADER_NOT_AVAILABLE, "the partition has no leader or no longer exists")
     else:
         return future
     failure: Future[Any] = Future()
