@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 _PERMISSION_TIMEOUT_S = 5.0
 """Shorter than the usual timeout, so that a controller that is down does not delay the command for long."""
 _REFRESH_TIMEOUT_S = 2.0
+"""Short, because a command refreshes the leaders before each of its retries."""
 
 
 def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:

@@ -50,6 +50,8 @@ OffsetQuery = Literal["earliest", "latest"] | int
 
 _RETRY_FOR_S: Final = 10.0
 """The total pause between the attempts to get an offset from a leader that is not ready."""
+_NEW_LEADER_TIMEOUT_S: Final = 3.0
+"""The timeout of the last attempt after a leader has not responded. It is short, because the leader may be the same."""
 _VIEW_TIMEOUT_S: Final = 10.0
 """A view must not wait long for one partition, because people use it to find out what is wrong."""
 # The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
@@ -218,8 +220,8 @@ def list_offsets(
 ) -> dict[Partition, int]:
     """Return each partition's earliest or latest offset, or its offset for a timestamp (-1 if all records are older).
 
-    With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted. Raises
-    ClickException.
+    With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted, unless
+    none exists. Raises ClickException.
     """
     from confluent_kafka import KafkaError
 
@@ -243,6 +245,10 @@ def list_offsets(
         sleep(pause_s)
         paused_s += pause_s
         refresh_leaders(admin)
+    # Another broker may have replaced a dead leader while the request was waiting for it.
+    if unreachable := [partition for partition, future in futures.items() if _has_no_response(future)]:
+        refresh_leaders(admin)
+        futures |= _request_offsets(admin, [unreachable], at, _NEW_LEADER_TIMEOUT_S, committed=committed)
     offsets = {}
     for (topic, number), future in futures.items():
         if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
@@ -266,6 +272,7 @@ def known_offsets(
 
     For example, the leader of a tiered partition does not know the earliest offset until it has read the bucket.
     """
+    from confluent_kafka import KafkaError
 
     def query(batches: Iterable[Sequence[Partition]]) -> dict[Partition, Future[Any]]:
         return _request_offsets(admin, batches, at, timeout_s, committed=committed)
@@ -276,6 +283,8 @@ def known_offsets(
         # One stalled leader fails the whole call, so repeat the call separately for each leader.
         by_leader = _group_by_leader(admin, wanted, timeout_s)
         futures = query(by_leader.values()) if len(by_leader) > 1 else {}
+    elif wanted and all(is_error(future, KafkaError.LEADER_NOT_AVAILABLE) for future in futures.values()):
+        refresh_leaders(admin)  # for the next call, because a view does not wait for the election
     return {
         partition: future.result().offset
         for partition, future in futures.items()
@@ -305,6 +314,12 @@ def _has_timed_out(future: Future[Any]) -> bool:
     from confluent_kafka import KafkaError
 
     return is_error(future, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
+
+
+def _has_no_response(future: Future[Any]) -> bool:
+    from confluent_kafka import KafkaError
+
+    return _has_timed_out(future) or is_error(future, KafkaError._TRANSPORT)
 
 
 def _request_offsets(

@@ -34,6 +34,9 @@ class MockCluster:
         error = _library.rd_kafka_mock_partition_set_leader(self._handle, topic.encode(), partition, leader)
         assert error == 0
 
+    def stop(self, broker: int) -> None:
+        assert _library.rd_kafka_mock_broker_set_down(self._handle, broker) == 0
+
 
 @contextlib.contextmanager
 def mock_cluster(brokers: int) -> Iterator[MockCluster]:

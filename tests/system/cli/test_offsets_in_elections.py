@@ -49,3 +49,29 @@ def test_an_offline_partition_fails_with_advice(cluster):
     elect(cluster, PARTITIONS, NO_LEADER)
     with pytest.raises(click.ClickException, match=r"orders-0: .*strandline status"):
         positions.list_offsets(client_with_cached_leaders(cluster), PARTITIONS, "latest")
+
+
+def test_a_lookup_finds_the_successor_of_a_dead_leader(cluster, monkeypatch):
+    _, successor_address = cluster.bootstrap.split(",")
+    admin = AdminClient({"bootstrap.servers": successor_address})
+    admin.list_topics(timeout=30)
+    cluster.stop(1)
+    request_offsets = positions._request_offsets
+
+    def fail_and_elect(admin, batches, at, _, **options):
+        futures = request_offsets(admin, batches, at, 0.5, **options)
+        elect(cluster, PARTITIONS, 2)
+        monkeypatch.setattr(positions, "_request_offsets", request_offsets)
+        return futures
+
+    monkeypatch.setattr(positions, "_request_offsets", fail_and_elect)
+    monkeypatch.setattr(positions, "_NEW_LEADER_TIMEOUT_S", 30)
+    assert positions.list_offsets(admin, PARTITIONS, "latest") == EMPTY
+
+
+def test_a_view_recovers_after_the_election(cluster):
+    elect(cluster, PARTITIONS, NO_LEADER)
+    admin = client_with_cached_leaders(cluster)
+    elect(cluster, PARTITIONS, 2)
+    positions.known_offsets(admin, PARTITIONS, "latest")
+    assert positions.known_offsets(admin, PARTITIONS, "latest") == EMPTY
