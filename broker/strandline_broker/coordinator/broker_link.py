@@ -1,9 +1,9 @@
 """Sends a coordinator's requests to another broker, one at a time over a dedicated connection.
 
 A coordinator often needs a partition that another broker leads, for example to write a transaction marker or to look up
-an offset. It keeps a `BrokerLink` for each such broker and does not manage connections itself. The link sets no timeout
-on a request. If the caller cancels a request, the link closes the connection, so a late response cannot be mistaken for
-the response to the next request.
+an offset. It keeps a `BrokerLink` for each such broker and does not manage connections itself. If a request times out or
+the caller cancels it, the link closes the connection, so a late response cannot be mistaken for the response to the next
+request.
 """
 
 from __future__ import annotations
@@ -32,21 +32,26 @@ class BrokerLink:
         self._connection: PeerConnection | None = None
         self._lock = asyncio.Lock()
 
-    async def request(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
+    async def request(
+        self, key: ApiKey, version: int, body: Mapping[str, Any], response_timeout_s: float | None = None
+    ) -> Any:
         """Send a request and return the response as a kio entity. Raises PeerError, after which the outcome is unknown.
 
-        If a reused connection fails, the request is resent on a new one, so it may arrive twice.
+        If a reused connection fails, the request is resent on a new one, so it may arrive twice. Raises TimeoutError
+        after `response_timeout_s`, which excludes the time to connect.
         """
         data = cold.encode_request_body(key, version, body)
         async with self._lock:
             reused, self._connection = self._connection, None
             if reused is not None:
                 try:
-                    return await self._exchange(reused, key, version, data)
+                    async with asyncio.timeout(response_timeout_s):
+                        return await self._exchange(reused, key, version, data)
                 except PeerError:
                     pass  # the broker may have closed the connection while it was idle
             connection = await self._connect(self._broker_id)
-            return await self._exchange(connection, key, version, data)
+            async with asyncio.timeout(response_timeout_s):
+                return await self._exchange(connection, key, version, data)
 
     async def _exchange(self, connection: PeerConnection, key: ApiKey, version: int, data: bytes) -> Any:
         """Send one request. Keep the connection for the next request if this one succeeds, and close it otherwise."""

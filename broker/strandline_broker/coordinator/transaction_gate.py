@@ -174,9 +174,10 @@ class CoordinatorGate:
             while in_flight := _dequeue_batch(queue):
                 body = _request(in_flight)
                 try:
-                    # The callers stop waiting by then, and a dead connection must not block the later checks.
-                    async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                        response = await link.request(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, body)
+                    # Without the timeout, a dead connection would block later checks after these have timed out.
+                    response = await link.request(
+                        ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, body, REQUEST_TIMEOUT_S
+                    )
                 except (PeerError, TimeoutError) as error:
                     cause = str(error) or f"broker {coordinator}: no response within {REQUEST_TIMEOUT_S:g} s"
                     logger.info("cannot reach a transaction coordinator: %s", cause)

@@ -798,6 +798,7 @@ def _verify(partition: Partition, records: memoryview, version: int) -> Verifica
 
     The result is None if the batch is not transactional, and `IS_OPEN` if its transaction is already open in this
     partition. Any other result means that the coordinator must confirm the transaction before the batch is staged.
+    A follower rejects a transactional batch here, so that the producer does not wait for the coordinator.
     """
     if len(records) < HEADER_SIZE:
         return None  # validation rejects the batch

@@ -301,3 +301,18 @@ def test_a_dead_connection_does_not_block_later_checks() -> None:
         await gate.close()
 
     virtual_run.run(scenario())
+
+
+def test_a_connection_that_opens_slowly_serves_the_next_check() -> None:
+    async def connect(_: int) -> Peer:
+        await asyncio.sleep(transaction_gate.REQUEST_TIMEOUT_S + 1)
+        return Peer(admitted)
+
+    async def scenario() -> None:
+        gate = CoordinatorGate(0, Elsewhere(), connect, asyncio.get_running_loop())
+        partition = TxnPartition("t", 0)
+        for code in (ErrorCode.COORDINATOR_NOT_AVAILABLE, NONE):
+            assert await gate.admit("x", *PRODUCER, [partition], add=True) == {partition: code}
+        await gate.close()
+
+    virtual_run.run(scenario())
