@@ -384,6 +384,12 @@ class ProducerState:
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"a transaction of producer {producer_id} ended while the next one was being verified; retry",
             )
+        if (
+            entry is not None
+            and entry.epoch == epoch
+            and sequence == (entry.last_sequence + 1) & MAX_SEQUENCE
+        ):
+            return  # A lower sequence belongs to a late duplicate, which will never be appended.
         expected = 0 if entry is None and verification.bumps_epoch else verification.lowest_sequence
         if sequence > expected:
             raise KafkaError(

@@ -226,6 +226,21 @@ def test_a_batch_cannot_overtake_one_that_was_rejected_before_the_election() -> 
     virtual_run.run(scenario())
 
 
+@pytest.mark.parametrize("code", [NONE, ErrorCode.INVALID_TXN_STATE])
+def test_a_late_duplicate_does_not_block_the_next_transaction(code: ErrorCode) -> None:
+    async def scenario() -> None:
+        gate = Gate()
+        bench = Bench(gate=gate)
+        await bench.answer(bench.send(batch(), transactional_id="app"))
+        end(bench)
+        gate.code = code
+        await bench.answer(bench.send(batch(), transactional_id="app"))
+        gate.code = NONE
+        assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 2)]
+
+    virtual_run.run(scenario())
+
+
 def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
     async def scenario() -> None:
         bench = Bench(gate=Gate())
