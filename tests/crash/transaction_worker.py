@@ -38,6 +38,7 @@ TIMEOUT_MS = 10_000
 PATIENCE_S = 60.0
 """How long a request is retried."""
 _ABORTED_SHARE = 0.15
+_CLOSE_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +181,11 @@ def copy(client: Client) -> None:
         messages = [m for m in consumer.consume(client.rng.choice((1, 20, 200)), 0.3) if m.error() is None]
         if messages:
             _copy(client, consumer, messages)
-    consumer.close()
+    # librdkafka can hang while it destroys a group's consumer, after the member has left the group:
+    # https://github.com/confluentinc/librdkafka/issues/4674
+    closing = threading.Thread(target=consumer.close, daemon=True)
+    closing.start()
+    closing.join(_CLOSE_TIMEOUT_S)
 
 
 def _copy(client: Client, consumer: Consumer, messages: list[Message]) -> None:
