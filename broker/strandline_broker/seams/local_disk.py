@@ -303,7 +303,7 @@ class LocalDisk:
     def listdir(self, path: str) -> list[str]:
         """Return the sorted names in a directory. Raises FileNotFoundError."""
         try:
-            return sorted(os.listdir(self._path(path)))  # noqa: PTH208 # only the names are needed
+            return sorted(os.listdir(self._path(path)))
         except FileNotFoundError:
             raise
         except OSError as error:
@@ -312,14 +312,14 @@ class LocalDisk:
     def makedirs(self, path: str) -> None:
         """Create a directory and its parents."""
         try:
-            Path(self._path(path)).mkdir(mode=_MODE_DIR, parents=True, exist_ok=True)
+            os.makedirs(self._path(path), mode=_MODE_DIR, exist_ok=True)
         except OSError as error:
             raise _disk_error(error, path) from error
 
     def rename(self, source: str, target: str) -> None:
         """Atomically rename a file or directory."""
         try:
-            Path(self._path(source)).rename(self._path(target))
+            os.rename(self._path(source), self._path(target))
         except FileNotFoundError:
             raise
         except OSError as error:
@@ -328,7 +328,7 @@ class LocalDisk:
     def remove(self, path: str) -> None:
         """Remove a file if it exists."""
         try:
-            Path(self._path(path)).unlink()
+            os.unlink(self._path(path))
         except FileNotFoundError:
             pass
         except OSError as error:

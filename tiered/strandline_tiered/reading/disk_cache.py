@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+import os
 import struct
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine
@@ -108,7 +109,7 @@ class DiskCache:
             return None
         self._sizes.move_to_end(name)
         try:
-            content: bytes = await self._in_thread(self._path(name).read_bytes)
+            content: bytes = await self._in_thread(_read_file, self._path(name))
         except FileNotFoundError:  # still being written, or just evicted
             return None
         except OSError as error:
@@ -155,16 +156,16 @@ class DiskCache:
             self._count_failure(error)
 
     @staticmethod
-    def _write_file(path: Path, head: bytes, data: bytes) -> None:
+    def _write_file(path: str, head: bytes, data: bytes) -> None:
         """Write under a temporary name and then rename the file, so that `load` never sees half of it. Blocks."""
-        temporary = path.with_suffix(_TEMPORARY)
+        temporary = path.removesuffix(_SUFFIX) + _TEMPORARY
         try:
-            with temporary.open("wb") as file:
+            with open(temporary, "wb") as file:
                 file.writelines((head, data))
-            temporary.replace(path)
+            os.replace(temporary, path)
         except OSError:
             with contextlib.suppress(OSError):
-                temporary.unlink(missing_ok=True)
+                os.unlink(temporary)
             raise
 
     def _evict(self, name: ChunkName) -> None:
@@ -183,14 +184,20 @@ class DiskCache:
             )
         self.failures += 1
 
-    def _path(self, name: ChunkName) -> Path:
+    def _path(self, name: ChunkName) -> str:
         """Return the path of a chunk's file, which is named after a hash of the chunk's name."""
         digest = hashlib.sha256(f"{name.start} {name.key}".encode()).hexdigest()
-        return self._directory / f"{digest[:40]}{_SUFFIX}"
+        return f"{self._directory}/{digest[:40]}{_SUFFIX}"
 
 
-def _unlink(path: Path) -> None:
-    path.unlink(missing_ok=True)
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def _unlink(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)
 
 
 def _encode_head(name: ChunkName, data: bytes) -> bytes:

@@ -20,6 +20,7 @@ import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice, takewhile
 from pathlib import Path
+from stat import S_ISREG
 from typing import ParamSpec, TypeVar
 from uuid import uuid4
 
@@ -61,12 +62,9 @@ class DirectoryStore:
     """See `ObjectStore`. Several processes may use one directory."""
 
     def __init__(self, root: str | Path) -> None:
-        self._root = Path(root).absolute()
+        self._root = str(Path(root).absolute())
         self._synced_inodes: dict[str, int] = {}
-        """Directories whose own entries are synced. The inode reveals whether another process has recreated one.
-
-        The keys are strings, because a `Path` is several times as large and may outlive its topic here.
-        """
+        """Directories whose own entries are synced. The inode reveals whether another process has recreated one."""
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
@@ -96,7 +94,7 @@ class DirectoryStore:
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. Uses a hard link if possible, which is safe because objects are immutable."""
-        await self._in_thread(self._copy, self._path(source.key), self._path(key))
+        await self._in_thread(self._copy, source.key, self._path(key))
 
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
@@ -111,18 +109,19 @@ class DirectoryStore:
         except OSError as error:
             raise Unavailable(f"{self._root}: {error}") from error
 
-    def _path(self, key: str) -> Path:
+    def _path(self, key: str) -> str:
         check_key(key)
-        return self._root / _to_path(key)
+        return os.path.join(self._root, _to_path(key))
 
-    def _key(self, path: Path) -> str:
-        return path.relative_to(self._root).as_posix().replace(f"{_CONTINUATION}/", "")
+    def _create_incoming(self) -> str:
+        """Create the directory for temporary files unless it exists, and return its path."""
+        incoming = os.path.join(self._root, _TEMPORARY)
+        os.makedirs(incoming, exist_ok=True)
+        return incoming
 
     def _put(self, key: str, source: Source, if_absent: bool) -> None:
         path = self._path(key)
-        incoming = self._root / _TEMPORARY
-        incoming.mkdir(parents=True, exist_ok=True)
-        handle, temporary = tempfile.mkstemp(dir=incoming)
+        handle, temporary = tempfile.mkstemp(dir=self._create_incoming())
         try:
             with os.fdopen(handle, "wb") as file:
                 for number, piece in enumerate(pieces(source), 1):
@@ -135,64 +134,64 @@ class DirectoryStore:
                 file.flush()
                 sync_file(file.fileno())
             try:
-                self._publish(Path(temporary), path, os.link if if_absent else os.replace)
+                self._publish(temporary, path, os.link if if_absent else os.replace)
             except FileExistsError:
                 raise ObjectExists(key) from None
         finally:
             with contextlib.suppress(FileNotFoundError):
-                Path(temporary).unlink()
+                os.unlink(temporary)
 
-    def _copy(self, source: Path, path: Path) -> None:
-        if not source.is_file():
-            raise NoSuchObject(self._key(source))
-        incoming = self._root / _TEMPORARY
-        incoming.mkdir(parents=True, exist_ok=True)
-        temporary = incoming / f"copy-{uuid4()}"
+    def _copy(self, source_key: str, path: str) -> None:
+        source = self._path(source_key)
+        if _stat_file(source) is None:
+            raise NoSuchObject(source_key)
+        temporary = f"{self._create_incoming()}/copy-{uuid4()}"
         try:
             try:
                 os.link(source, temporary)
             except FileNotFoundError:
-                raise NoSuchObject(self._key(source)) from None
+                raise NoSuchObject(source_key) from None
             except OSError:  # hard links are unsupported, or this file has too many
                 shutil.copyfile(source, temporary)
-                with temporary.open("rb") as file:
+                with open(temporary, "rb") as file:
                     sync_file(file.fileno())
             self._publish(temporary, path, os.replace)
         finally:
             # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
-            temporary.unlink(missing_ok=True)
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(temporary)
 
-    def _publish(self, temporary: Path, path: Path, move: Callable[[Path, Path], None]) -> None:
+    def _publish(self, temporary: str, path: str, move: Callable[[str, str], None]) -> None:
         """Give a complete file its durable name."""
         for _ in range(_NAME_ATTEMPTS):
             try:
                 move(temporary, path)
             except FileNotFoundError:
                 # The directory does not exist yet, or a concurrent deletion has removed it.
-                for folder in takewhile(lambda parent: not parent.exists(), path.parents):
+                for folder in takewhile(lambda parent: not os.path.exists(parent), _parents(path)):
                     # A new directory may reuse the inode of a removed one.
-                    self._synced_inodes.pop(str(folder), None)
+                    self._synced_inodes.pop(folder, None)
                 with contextlib.suppress(FileNotFoundError, FileExistsError):
-                    path.parent.mkdir(parents=True)
+                    os.makedirs(os.path.dirname(path))
             else:
-                self._sync_names(path.parent)
+                self._sync_names(path)
                 return
         raise FileNotFoundError(f"cannot create {path}")
 
-    def _sync_names(self, directory: Path) -> None:
+    def _sync_names(self, path: str) -> None:
         """Make the name of a new file durable by syncing its directory and the ancestors, which may also be new.
 
         The walk upwards ends at the root, or at a directory whose own name an earlier call has made durable.
         """
         inodes: dict[str, int] = {}
-        for folder in (directory, *directory.parents):
+        for folder in _parents(path):
             descriptor = os.open(folder, os.O_RDONLY)
             try:
                 sync_file(descriptor)
-                inodes[str(folder)] = os.fstat(descriptor).st_ino
+                inodes[folder] = os.fstat(descriptor).st_ino
             finally:
                 os.close(descriptor)
-            if folder == self._root or self._synced_inodes.get(str(folder)) == inodes[str(folder)]:
+            if folder == self._root or self._synced_inodes.get(folder) == inodes[folder]:
                 break
         if len(self._synced_inodes) + len(inodes) > _MAX_SYNCED_DIRECTORIES:
             self._synced_inodes.clear()
@@ -200,7 +199,7 @@ class DirectoryStore:
 
     def _get(self, key: str, start: int, end: int | None) -> bytes:
         try:
-            with self._path(key).open("rb") as file:
+            with open(self._path(key), "rb") as file:
                 file.seek(start)
                 return file.read(-1 if end is None else max(0, end - start))
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
@@ -208,11 +207,10 @@ class DirectoryStore:
             raise NoSuchObject(key) from None
 
     def _head(self, key: str) -> ObjectInfo:
-        path = self._path(key)
-        if not path.is_file():
+        stat = _stat_file(self._path(key))
+        if stat is None:
             self._check_root()
             raise NoSuchObject(key)
-        stat = path.stat()
         return ObjectInfo(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
 
     def _next_page(self, objects: Iterator[ObjectInfo]) -> Sequence[ObjectInfo]:
@@ -225,18 +223,34 @@ class DirectoryStore:
 
         A root that does not exist yet is a new, empty bucket. A dangling link or a file in its place is an error.
         """
-        if os.path.lexists(self._root) and not self._root.is_dir():
+        if os.path.lexists(self._root) and not os.path.isdir(self._root):
             raise NotADirectoryError("the path is not a directory")
 
     def _delete(self, keys: Sequence[str]) -> None:
         self._check_root()
         for key in keys:
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                self._path(key).unlink()
-        for folder in {self._path(key).parent for key in keys}:
+                os.unlink(self._path(key))
+        for folder in {os.path.dirname(self._path(key)) for key in keys}:
             with contextlib.suppress(OSError):  # the first directory that is not empty ends the loop
-                for empty in takewhile(lambda parent: parent != self._root, (folder, *folder.parents)):
-                    empty.rmdir()
+                for empty in takewhile(lambda parent: parent != self._root, (folder, *_parents(folder))):
+                    os.rmdir(empty)
+
+
+def _parents(path: str) -> Iterator[str]:
+    """Yield the directories above an absolute path, nearest first."""
+    while (parent := os.path.dirname(path)) != path:
+        yield parent
+        path = parent
+
+
+def _stat_file(path: str) -> os.stat_result | None:
+    """Return the status of a regular file, or None if there is none. Raises OSError if that is unknown."""
+    try:
+        stat = os.stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return stat if S_ISREG(stat.st_mode) else None
 
 
 def _walk(folder: str, folder_key: str, prefix: str, after: str) -> Iterator[ObjectInfo]:
@@ -254,7 +268,7 @@ def _walk(folder: str, folder_key: str, prefix: str, after: str) -> Iterator[Obj
         elif key > after:
             # Skip a file that is deleted during the walk.
             with contextlib.suppress(FileNotFoundError):
-                yield ObjectInfo(key, Path(path).stat().st_size)
+                yield ObjectInfo(key, os.stat(path).st_size)
 
 
 def _entries(folder: str, folder_key: str) -> Iterator[tuple[str, str]]:
