@@ -174,7 +174,7 @@ class CoordinatorGate:
             while in_flight := _dequeue_batch(queue):
                 body = _request(in_flight)
                 try:
-                    # Without the timeout, a dead connection would block later checks after these have timed out.
+                    # Without the timeout, a dead connection would block all later checks.
                     response = await link.request(
                         ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, body, REQUEST_TIMEOUT_S
                     )

@@ -389,7 +389,7 @@ class ProducerState:
             and entry.epoch == epoch
             and sequence == (entry.last_sequence + 1) & MAX_SEQUENCE
         ):
-            return  # A lower sequence belongs to a late duplicate, which will never be appended.
+            return  # This batch is the next one, so a lower `lowest_sequence` comes from a late duplicate.
         expected = 0 if entry is None and verification.bumps_epoch else verification.lowest_sequence
         if sequence > expected:
             raise KafkaError(

@@ -51,7 +51,7 @@ OffsetQuery = Literal["earliest", "latest"] | int
 _RETRY_FOR_S: Final = 10.0
 """The total pause between the attempts to get an offset from a leader that is not ready."""
 _NEW_LEADER_TIMEOUT_S: Final = 3.0
-"""The timeout of the last attempt after a leader has not responded. It is short, because the leader may be the same."""
+"""The timeout of the attempts after a leader has not responded. It is short, because the leader may be the same."""
 _VIEW_TIMEOUT_S: Final = 10.0
 """A view must not wait long for one partition, because people use it to find out what is wrong."""
 # The number of digits tells the unit of a time since 1970: seconds, milliseconds, microseconds or nanoseconds.
@@ -220,9 +220,31 @@ def list_offsets(
 ) -> dict[Partition, int]:
     """Return each partition's earliest or latest offset, or its offset for a timestamp (-1 if all records are older).
 
-    With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted, unless
-    none exists. Raises ClickException.
+    With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted. Raises
+    ClickException if none of the partitions exists, or if a lookup fails.
     """
+    from confluent_kafka import KafkaError
+
+    futures = _request_with_retries(admin, partitions, at, TIMEOUT_S, committed=committed)
+    # Another broker may have replaced a dead leader while the request was waiting for it.
+    if unreachable := [partition for partition, future in futures.items() if _has_no_response(future)]:
+        refresh_leaders(admin)
+        futures |= _request_with_retries(admin, unreachable, at, _NEW_LEADER_TIMEOUT_S, committed=committed)
+    offsets = {}
+    for (topic, number), future in futures.items():
+        if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
+            continue  # The partition no longer exists.
+        try:
+            offsets[topic, number] = result_of(future).offset
+        except click.ClickException as error:
+            raise type(error)(f"{topic}-{number}: {error.message}") from None
+    return offsets
+
+
+def _request_with_retries(
+    admin: AdminClient, partitions: Iterable[Partition], at: OffsetQuery, timeout_s: float, *, committed: bool
+) -> dict[Partition, Future[Any]]:
+    """Like `_request_offsets`, but retry for `_RETRY_FOR_S` while a partition has no leader that is ready."""
     from confluent_kafka import KafkaError
 
     # librdkafka does not retry these errors, which occur during an election and while a leader loads its log.
@@ -237,27 +259,14 @@ def list_offsets(
     pending = list(partitions)
     backoff, paused_s = Backoff(random.SystemRandom(), first_s=0.2, cap_s=4.0), 0.0
     while True:
-        futures |= _request_offsets(admin, [pending], at, TIMEOUT_S, committed=committed)
+        futures |= _request_offsets(admin, [pending], at, timeout_s, committed=committed)
         pending = [partition for partition, future in futures.items() if is_error(future, *retriable)]
         if not pending or paused_s >= _RETRY_FOR_S:
-            break
+            return futures
         pause_s = backoff.next_s()
         sleep(pause_s)
         paused_s += pause_s
         refresh_leaders(admin)
-    # Another broker may have replaced a dead leader while the request was waiting for it.
-    if unreachable := [partition for partition, future in futures.items() if _has_no_response(future)]:
-        refresh_leaders(admin)
-        futures |= _request_offsets(admin, [unreachable], at, _NEW_LEADER_TIMEOUT_S, committed=committed)
-    offsets = {}
-    for (topic, number), future in futures.items():
-        if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
-            continue  # The partition no longer exists.
-        try:
-            offsets[topic, number] = result_of(future).offset
-        except click.ClickException as error:
-            raise type(error)(f"{topic}-{number}: {error.message}") from None
-    return offsets
 
 
 def known_offsets(

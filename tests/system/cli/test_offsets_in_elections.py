@@ -51,7 +51,8 @@ def test_an_offline_partition_fails_with_advice(cluster):
         positions.list_offsets(client_with_cached_leaders(cluster), PARTITIONS, "latest")
 
 
-def test_a_lookup_finds_the_successor_of_a_dead_leader(cluster, monkeypatch):
+@pytest.mark.parametrize("next_leader", [2, NO_LEADER], ids=["at once", "after a gap"])
+def test_a_lookup_finds_the_successor_of_a_dead_leader(cluster, monkeypatch, next_leader):
     _, successor_address = cluster.bootstrap.split(",")
     admin = AdminClient({"bootstrap.servers": successor_address})
     admin.list_topics(timeout=30)
@@ -60,7 +61,8 @@ def test_a_lookup_finds_the_successor_of_a_dead_leader(cluster, monkeypatch):
 
     def fail_and_elect(admin, batches, at, _, **options):
         futures = request_offsets(admin, batches, at, 0.5, **options)
-        elect(cluster, PARTITIONS, 2)
+        elect(cluster, PARTITIONS, next_leader)
+        monkeypatch.setattr(positions, "sleep", lambda _: elect(cluster, PARTITIONS, 2))
         monkeypatch.setattr(positions, "_request_offsets", request_offsets)
         return futures
 
