@@ -38,7 +38,6 @@ TIMEOUT_MS = 10_000
 PATIENCE_S = 60.0
 """How long a request is retried."""
 _ABORTED_SHARE = 0.15
-_CLOSE_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,11 +180,7 @@ def copy(client: Client) -> None:
         messages = [m for m in consumer.consume(client.rng.choice((1, 20, 200)), 0.3) if m.error() is None]
         if messages:
             _copy(client, consumer, messages)
-    # librdkafka can hang while it destroys a group's consumer, after the member has left the group:
-    # https://github.com/confluentinc/librdkafka/issues/4674
-    closing = threading.Thread(target=consumer.close, daemon=True)
-    closing.start()
-    closing.join(_CLOSE_TIMEOUT_S)
+    consumer.close()
 
 
 def _copy(client: Client, consumer: Consumer, messages: list[Message]) -> None:
@@ -222,7 +217,6 @@ def main() -> None:
     spec = ClientSpec(**json.loads(sys.argv[1]))
     control = Control()
     threading.Thread(target=control.follow, daemon=True).start()
-    status = 0
     journal = Journal(Path(spec.journal))
     try:
         client = Client(spec, control)
@@ -231,9 +225,10 @@ def main() -> None:
         cause = error.args[0]
         name = cause.name() if isinstance(cause, KafkaError) else repr(error)
         journal.write("fatal", spec.name, name, str(error))
-        status = 3
+        # Leaving this block would free the unclosed consumer, and librdkafka can hang while it destroys one.
+        os._exit(3)
     # Exit without waiting for the clients' background threads.
-    os._exit(status)
+    os._exit(0)
 
 
 if __name__ == "__main__":
