@@ -68,9 +68,9 @@ from strandline_tiered.formats.cluster_record import (
     encode_record,
 )
 from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
-from strandline_tiered.formats.keys import RecordName
+from strandline_tiered.formats.keys import PURGE_MARK, RecordName
 from strandline_tiered.protocol.newest_objects import collect_records, load_newest_record, problem_of
-from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
+from strandline_tiered.stores.object_store import ObjectStoreError, Rejected, put_verified
 
 if TYPE_CHECKING:
     import random
@@ -336,14 +336,24 @@ class ClusterRecorder:
         self._damage = ""
 
     async def _load(self) -> ClusterRecord | None:
-        """Return the newest record, or None if it is absent or damaged. Raises UnsupportedVersion for a newer format."""
+        """Return the newest record, or None if it is absent or damaged.
+
+        Raises UnsupportedVersion for a newer format, and Rejected if the mark of a purge would hide every new record.
+        """
         try:
-            return await load_newest_record(self._bucket, self._cluster_id)
+            record = await load_newest_record(self._bucket, self._cluster_id)
         except UnsupportedVersion:
             raise
         except FormatError as error:
             logger.error("replacing a damaged cluster record, so the cluster's lineage is lost: %s", error)
             return None
+        if record is not None and record.is_purge_mark:
+            raise Rejected(
+                "Purged",
+                "`strandline tier purge` has begun to delete this cluster's objects, so it cannot be restored. To keep "
+                f"the cluster, end the purge and delete the object {PURGE_MARK.key(self._cluster_id)}",
+            )
+        return record
 
     async def _build_record(self, cluster: Cluster) -> ClusterRecord:
         """Return the record to store. The lineage and the last completed flush carry over from the last one."""

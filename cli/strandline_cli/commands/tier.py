@@ -1,8 +1,7 @@
 """`strandline tier`: works with the bucket of tiered storage, to which brokers upload their records.
 
 `ls`, `verify`, `scrub` and `restore` read the bucket directly, so they work even if the cluster is lost. This module
-defines them. `tier_restore` carries out the restore, and `tier_flush` and `tier_bootstrap` define the other two
-commands.
+defines them. `tier_restore` carries out the restore, and each other command has its own module.
 
 A bucket can hold several clusters, each under its id. The commands mention the objects of docs/design.md#terms, and these:
 
@@ -31,6 +30,7 @@ from strandline_cli.commands.tier_as_of import as_of_option, history_findings, o
 from strandline_cli.commands.tier_bootstrap import bootstrap
 from strandline_cli.commands.tier_bucket import bucket_options, encryption_options
 from strandline_cli.commands.tier_inventory import cluster_findings
+from strandline_cli.commands.tier_purge import purge
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     JSON,
@@ -79,6 +79,7 @@ def tier() -> None:
 
 tier.add_command(tier_flush.flush)
 tier.add_command(bootstrap)
+tier.add_command(purge)
 
 
 @tier.command("ls")

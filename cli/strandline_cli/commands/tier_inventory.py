@@ -47,6 +47,14 @@ async def cluster_findings(
     now_ms = past.time_ms if past is not None else time.time_ns() // 1_000_000
     clusters = [await read_stored_cluster(store, cluster_id)] if cluster_id else await read_clusters(store)
     for cluster in clusters:
+        if cluster.is_being_purged:
+            advice = f"finish it with `strandline tier purge --cluster {cluster.cluster_id} --execute`"
+            yield Finding(
+                records_prefix(cluster.cluster_id),
+                f"a purge of this cluster has begun; {advice}",
+                is_damage=cluster_id is not None,
+            )
+            continue
         check = await find_missing(store, cluster.cluster_id, is_earlier=past is not None, topic=topic)
         for item in check.missing:
             yield Finding(item.key, item.meaning)

@@ -22,7 +22,7 @@ from uuid import UUID
 from strandline_cli.restore import access, objects
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.report import Report
-from strandline_cli.restore.source import StalledError
+from strandline_cli.restore.source import StalledError, purged
 from strandline_cli.restore.whole_point import naming_whole_point
 from strandline_cluster.bucket.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
@@ -38,7 +38,12 @@ from strandline_cluster.validation.schema import ManifestError
 from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, Lineage
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.protocol.newest_objects import delete_all
-from strandline_tiered.restore.cluster_catalog import read_clusters, register_restore
+from strandline_tiered.restore.cluster_catalog import (
+    has_objects,
+    read_clusters,
+    read_stored_cluster,
+    register_restore,
+)
 from strandline_tiered.restore.lineage import StoredCluster, superseded_by_restore
 
 DEFAULT_BROKERS = 3
@@ -113,6 +118,12 @@ class Restore:
         """
         await objects.unstarted_partition_sets(self._target.store, self._target.name)
         clusters = await read_clusters(self.copy.bucket)
+        if any(stored.cluster_id == self.copy.target_id and stored.is_being_purged for stored in clusters):
+            raise StalledError(
+                "NotEmpty",
+                f"a purge of the unfinished copy {self.copy.target_id} has begun. Finish it first, with "
+                f"`strandline tier purge --cluster {self.copy.target_id} --execute`",
+            )
         if any(stored.cluster_id == self.copy.target_id and stored.is_complete for stored in clusters):
             raise StalledError(
                 "NotEmpty",
@@ -181,9 +192,19 @@ class Restore:
         await register_restore(self.copy.bucket, self._cluster_record(), self.copy.attempt)
         async with naming_whole_point(self.copy):
             await self.copy.run()
+        await self._check_source_not_purged()
         # Brokers can start during `tier restore`. Their uploads would then be among the leftovers, which the next step
         # deletes.
         await self._check_never_ran()
+
+    async def _check_source_not_purged(self) -> None:
+        """Raise StalledError if a purge began after the source was chosen, because the plan may then lack whole topics."""
+        source = self._source
+        if source.as_of is not None:
+            return
+        current = await read_stored_cluster(source.bucket, source.cluster_id)
+        if current.is_being_purged or not await has_objects(source.bucket, source.cluster_id):
+            raise purged(source.cluster_id)
 
     def _cluster_record(self) -> ClusterRecord:
         """Return the new cluster's record for the bucket, with its name and its origin, but without ACLs and users."""

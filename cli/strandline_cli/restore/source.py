@@ -183,8 +183,10 @@ def choose_source(cluster: Cluster, clusters: Sequence[StoredCluster], pinned: s
 
 
 def find_by_id(clusters: Sequence[StoredCluster], wanted: str) -> StoredCluster:
-    """Return the cluster with this id, unless it is an unfinished copy. Raises StalledError."""
+    """Return the cluster with this id, unless it is an unfinished copy or partly purged. Raises StalledError."""
     chosen = next((cluster for cluster in clusters if str(cluster.cluster_id) == wanted), None)
+    if chosen is not None and chosen.is_being_purged:
+        raise purged(chosen.cluster_id)
     # A restored cluster is complete only once one of its brokers has run. But a restore records the access state after it
     # has copied all data, so a record with contents shows that the copy is usable too.
     if chosen is None or not (chosen.is_complete or (chosen.record and chosen.record.contents)):
@@ -195,6 +197,15 @@ def find_by_id(clusters: Sequence[StoredCluster], wanted: str) -> StoredCluster:
             "Check spec.bootstrap.clusterId, the bucket and the prefix",
         )
     return chosen
+
+
+def purged(cluster_id: UUID) -> StalledError:
+    """Return the error for a source whose purge has begun."""
+    return StalledError(
+        "NotFound",
+        f"cluster {cluster_id} cannot be restored, because `strandline tier purge` has begun to delete it. Restore another "
+        "cluster or, from a versioned bucket, a time before the purge",
+    )
 
 
 def _find_predecessor(
@@ -284,6 +295,8 @@ def _describe_all(clusters: Sequence[StoredCluster]) -> str:
 def describe(cluster: StoredCluster) -> str:
     """Return a cluster's id, followed by its name, origin and state in parentheses."""
     record = cluster.record
+    if cluster.is_being_purged:
+        return f"{cluster.cluster_id} (partly purged)"
     if record is None:
         cause = "damaged record" if cluster.damage else "unnamed, from an older release"
         return f"{cluster.cluster_id} ({cause})"

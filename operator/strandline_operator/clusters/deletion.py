@@ -198,7 +198,7 @@ def _describe_erasure(*, has_bucket: bool) -> str:
         return "volumes, partitions and their records are deleted (deletionPolicy Delete)"
     return (
         "volumes and partitions are deleted (deletionPolicy Delete). Uploaded records stay in the bucket until you "
-        "delete the objects under the cluster's id, which `strandline tier ls` shows"
+        "run `strandline tier purge` with the cluster's id, which `strandline tier ls` shows"
     )
 
 

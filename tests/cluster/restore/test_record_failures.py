@@ -9,6 +9,8 @@ from tests.harness.points.cluster import source
 from strandline_broker.problems import Kind
 from strandline_broker.tiering import cluster_recorder
 from strandline_cluster.stores.store import Unavailable
+from strandline_tiered.formats.cluster_record import encode_record, purge_mark
+from strandline_tiered.formats.keys import PURGE_MARK
 
 
 @pytest.fixture(autouse=True)
@@ -44,3 +46,17 @@ async def test_a_read_that_fails_in_a_working_store_is_reported_with_its_own_adv
         (problem,) = cluster.writer.problems
         assert problem.kind is Kind.UPLOADS_FAILING
         assert "API server" in problem.next_step
+
+
+async def test_a_writer_that_finds_the_mark_of_a_purge_reports_it_and_does_not_inherit_it(tmp_path):
+    async with source(tmp_path) as cluster:
+        recorder = cluster.writer.keeper.record
+        await until(lambda: recorder.stored is not None)
+        before, bucket = recorder.stored, recorder._bucket
+        key = PURGE_MARK.key(before.cluster_id)
+        await bucket.put(key, (encode_record(purge_mark(before.cluster_id, before)),))
+        recorder._epoch = None  # as after a start
+        await until(lambda: any(key in str(problem) for problem in cluster.writer.problems))
+        await bucket.delete([key])
+        await until(lambda: not any(cluster.writer.problems))
+        assert recorder.stored.lineage is None

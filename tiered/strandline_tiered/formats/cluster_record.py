@@ -45,6 +45,9 @@ class Lineage(NamedTuple):
     """The ids of the clusters that this one replaces. A later restore normally no longer chooses one of them."""
 
 
+_PURGE_LINEAGE = Lineage(restored_from=UUID(int=0), restored_at_ms=0, supersedes=())
+
+
 class Flush(NamedTuple):
     """A completed flush. The bucket has every record and offset that was committed before the flush was requested.
 
@@ -115,6 +118,24 @@ class ClusterRecord:
     """The value of this field in ClusterState, up to one refresh interval ago. A restore moves producer ids beyond it."""
     blocked_flush: BlockedFlush | None = None
     """A flush that was requested after `flush`, and that cannot complete."""
+
+    @property
+    def is_purge_mark(self) -> bool:
+        """Whether the record shows that a purge has begun to delete the cluster's objects."""
+        return self.contents is None and self.lineage == _PURGE_LINEAGE
+
+
+def purge_mark(cluster_id: UUID, newest: ClusterRecord | None) -> ClusterRecord:
+    """Return the record with which a purge begins. It keeps the name and the time of the `newest` record.
+
+    Earlier releases reject new fields, so the mark describes a temporary cluster without access state, whose source does
+    not exist. They never choose such a cluster as a predecessor, and stall if the user selects it.
+    """
+    if newest is None:
+        return ClusterRecord(cluster_id, "", "", 0, lineage=_PURGE_LINEAGE)
+    return ClusterRecord(
+        cluster_id, newest.namespace, newest.name, newest.written_at_ms, lineage=_PURGE_LINEAGE
+    )
 
 
 def encode_record(record: ClusterRecord) -> bytes:

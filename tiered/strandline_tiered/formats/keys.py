@@ -8,6 +8,7 @@ a former leader cannot replace the work of its successor. See docs/design/tierin
 A key consists of a prefix, which identifies the topic or partition, and a name. `TopicKeys` and `PartitionKeys` convert
 between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
 
+    <cluster id>/clock-probe
     <cluster id>/cluster/<epoch>-<sequence>.cluster
     <cluster id>/cluster/inventory/<broker id>/<sequence>-<digest>.inventory
     <cluster id>/points/<epoch>-<sequence>.point
@@ -174,6 +175,10 @@ class RecordName(NamedTuple):
         return f"{records_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}.cluster"
 
 
+PURGE_MARK = RecordName(MAX_EPOCH, MAX_SEQUENCE)
+"""The name of the record with which the purge of a cluster begins. It outranks all other records."""
+
+
 class InventoryName(NamedTuple):
     """An inventory, in which a broker names the newest objects that it has written, so that their loss can be detected.
 
@@ -312,6 +317,17 @@ class ParsedKey(NamedTuple):
 def root_prefix(cluster_id: UUID) -> str:
     """Return the prefix of everything that a cluster stores."""
     return f"{cluster_id}/"
+
+
+def clock_probe_key(cluster_id: UUID) -> str:
+    """Return the key of the empty object with which a purge reads the bucket's clock."""
+    return f"{cluster_id}/clock-probe"
+
+
+def is_purge_mark_key(key: str) -> bool:
+    """Whether the key is that of any cluster's `PURGE_MARK`."""
+    match = _RECORD_PATTERN.fullmatch(key)
+    return match is not None and _epoch_and_sequence(match) == PURGE_MARK
 
 
 def series_of(key: str) -> str | None:

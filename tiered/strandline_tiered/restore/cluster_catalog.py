@@ -12,6 +12,7 @@ one:
 | attempt N, before its first copy | 0 | 2N | no |
 | attempt N, after its last copy | 0 | 2N + 1 | yes |
 | a broker of the running cluster | 1 or higher | any | yes |
+| a purge, before its first deletion | the highest | the highest | no |
 
 A cluster is *complete* once its brokers have run. The evidence is a record from a broker, or a *claim*, which is an
 object that a broker writes as the leader of a partition. See docs/design/restore.md#restoring-from-the-manifest.
@@ -30,6 +31,7 @@ from strandline_tiered.formats.keys import (
     parse_key,
     parse_record_key,
     records_prefix,
+    root_prefix,
 )
 from strandline_tiered.protocol.newest_objects import collect_records, load_newest_record
 from strandline_tiered.restore.lineage import StoredCluster
@@ -72,6 +74,8 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
         return StoredCluster(cluster_id, damage=str(error))
     if record is None:
         return StoredCluster(cluster_id)
+    if record.is_purge_mark:
+        return StoredCluster(cluster_id, record, is_complete=False)
     if record.contents is not None:
         newest_name = await _newest_record_name(store, cluster_id)
         if newest_name >= _FIRST_BROKER_RECORD:
@@ -79,6 +83,13 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
     # A restore wrote the record, so only a claim can show that the cluster's brokers have run.
     is_complete = await _has_claim(store, cluster_id)
     return StoredCluster(cluster_id, record, is_complete, is_inherited=True)
+
+
+async def has_objects(store: ObjectStore, cluster_id: UUID) -> bool:
+    """Whether the bucket has any object under a cluster's id. Raises Rejected, Unavailable."""
+    async for _ in store.list(root_prefix(cluster_id)):
+        return True
+    return False
 
 
 async def _newest_record_name(store: ObjectStore, cluster_id: UUID) -> RecordName:

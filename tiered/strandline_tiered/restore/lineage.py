@@ -33,7 +33,10 @@ class StoredCluster:
     record: ClusterRecord | None = None
     """The newest record. None if it is unreadable, or if the cluster ran a release that wrote no records."""
     is_complete: bool = True
-    """False if a restore created the cluster and its brokers have never run. Such a cluster is never a predecessor."""
+    """False if a restore created the cluster and its brokers have never run, or if a purge has begun.
+
+    Such a cluster is never a predecessor.
+    """
     damage: str = ""
     """Why the record is unreadable, or empty if it is not damaged."""
     is_inherited: bool = False
@@ -48,6 +51,11 @@ class StoredCluster:
     def is_deleted(self) -> bool:
         """Whether its Cluster was deleted with `deletionPolicy: Delete`."""
         return self.record is not None and self.record.deleted_at_ms is not None
+
+    @property
+    def is_being_purged(self) -> bool:
+        """Whether a purge has begun, so that any of the cluster's objects may be gone."""
+        return self.record is not None and self.record.is_purge_mark
 
     @property
     def is_temporary(self) -> bool:
@@ -97,6 +105,11 @@ def predecessor(
         # The candidate's name is unknown, and other clusters share the prefix.
         raise AmbiguousPredecessorError(candidates)
     return candidate
+
+
+def is_superseded(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> bool:
+    """Return whether a complete cluster has replaced `cluster`, so that it is no candidate for a predecessor."""
+    return any(other.is_complete and _supersedes(other, cluster) for other in clusters)
 
 
 def superseded_by_restore(

@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import series_of
+from strandline_tiered.formats.keys import is_purge_mark_key, series_of
 from strandline_tiered.stores.object_store import Content, NoSuchObject, ObjectInfo, Rejected
 
 CLOCK_SKEW_MS = 5000
@@ -135,7 +135,10 @@ class _View(ABC):
 
 
 class UndeletedStore(_View):
-    """Every object that the bucket has or had, with its original content."""
+    """Every object that the bucket has or had, with its original content.
+
+    Listings omit the mark of a purge, because it would hide the cluster's last ACLs from a restore of an earlier time.
+    """
 
     def _readable(self, versions: Sequence[Version]) -> Version:
         return next((version for version in versions if not version.is_delete_marker), versions[0])
@@ -143,7 +146,8 @@ class UndeletedStore(_View):
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
         async for versions in self._history.versions(prefix, after=after):
-            yield ObjectInfo(versions[0].key, self._readable(versions).size)
+            if not is_purge_mark_key(versions[0].key):
+                yield ObjectInfo(versions[0].key, self._readable(versions).size)
 
 
 class AsOfStore(_View):

@@ -42,6 +42,7 @@ from strandline_tiered.formats.restore_point import (
 )
 from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.restore.lineage import predecessor, successors
+from strandline_tiered.restore.purge import purge_cluster
 from strandline_tiered.stores import open_store
 from strandline_tiered.stores.history import AsOfStore
 from strandline_tiered.stores.object_store import NoSuchObject, Rejected
@@ -282,3 +283,10 @@ def test_archived_versions_cause_a_warning_and_all_uploads_have_a_time(bucket, t
     output = restore(tmp_path, "--dry-run", "--recovery-target", "newest").output
     assert "archives versions after 1 day" in output
     assert "the last upload that comes back is from" in output
+
+
+def test_a_time_before_a_purge_of_the_cluster_can_be_restored(bucket, tmp_path):
+    asyncio.run(purge_cluster(bucket, OLD))
+    assert not bucket.objects
+    result = restore(tmp_path / "new")
+    assert (result.exit_code, "orders" in result.stdout) == (0, True), result.output
