@@ -45,16 +45,20 @@ MUTANTS = {
         (
             ClockWatch,
             "_vote",
-            "elif self._agreed_lead_ms is None:",
-            "elif self._agreed_lead_ms: self._agreed_lead_ms = self._own_lead_ms\n    else:",
+            "continued_time(self._agreed, readings)",
+            "self._agreed and AgreedTime(self._own_lead_ms, self._own_lead_ms)",
         ),
     ),
     "a tie decides": (BEHIND, "rejected", (watch, "majority_lead_ms", "upper_ms - lower_ms", "0")),
-    "no inherited time": (BEHIND, "rejected", (ClockWatch, "_vote", "inherited_lead_ms(readings)", "None")),
+    "no inherited time": (
+        BEHIND,
+        "rejected",
+        (ClockWatch, "_vote", "continued_time(self._agreed, readings)", "self._agreed"),
+    ),
     "no joint jump": (
         AHEAD,
         "never",
-        (ClockWatch, "_vote", "_ms = majority_ms", "_ms = self._agreed_lead_ms or majority_ms"),
+        (ClockWatch, "_vote", "= AgreedTime(", "= self._agreed or AgreedTime("),
     ),
     "no report": (AHEAD, "report", (ClockWatch, "_report_skew", "REPORT_AFTER_S", "1e9")),
     "stopped brokers do not count": (

@@ -67,6 +67,7 @@ class AgreedClock(Clock):
     |---|---|---|
     | the start, or `mark_unconfirmed` | the machine's clock | the earliest known clock, or 0 without a second clock |
     | `agree` | the machine's clock, limited to `MAX_DEVIATION_MS` around the agreed time | `now_ms` |
+    | `agree_on_range` | the same, around the latest time | the earliest time |
     | `trust_machine` | the machine's clock | `now_ms` |
 
     Other times are stored as their *lead* over the monotonic clock. A jump of the machine's clock therefore cannot move
@@ -78,12 +79,16 @@ class AgreedClock(Clock):
     def __init__(self, machine: Clock) -> None:
         self.machine = machine
         self._agreed_lead_ms: int | None = None
-        # While the time is unconfirmed, the leads of the other clocks. Otherwise None.
+        # While the time is unconfirmed or a range, the leads of the other clocks. Otherwise None.
         self._other_leads_ms: list[int] | None = []
 
     def agree(self, lead_ms: int) -> None:
         """Follow an agreed time."""
         self._agreed_lead_ms, self._other_leads_ms = lead_ms, None
+
+    def agree_on_range(self, earliest_lead_ms: int, latest_lead_ms: int) -> None:
+        """Stamp by the latest time and delete by the earliest, so that nothing expires early whichever is right."""
+        self._other_leads_ms, self._agreed_lead_ms = [earliest_lead_ms], latest_lead_ms
 
     def mark_unconfirmed(self, other_leads_ms: list[int]) -> None:
         """Assume that the machine's clock or any of these may be right."""

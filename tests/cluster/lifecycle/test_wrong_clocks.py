@@ -73,6 +73,21 @@ async def test_a_producer_can_retry_when_all_clocks_jump_together(tmp_path):
         assert await site.produce("local", ahead_ms=DAY_MS) == ErrorCode.INVALID_TIMESTAMP
 
 
+def test_a_broker_without_peers_accepts_records_after_a_sleep(tmp_path):
+    async def scenario():
+        async with brokers(tmp_path) as site:
+            await site.cluster.create("lone", config={"min.insync.replicas": "1"})
+            await site.cluster.write("local", b"value")
+            for broker_id in (1, 2):
+                await site.three.stop(broker_id)
+            site.advance_all()
+            await asyncio.sleep(16)
+            assert await site.produce("lone") == ErrorCode.NONE
+            assert not site.replicas("local")[0].log_start_offset
+
+    run_on_virtual_time(scenario())
+
+
 def test_a_broker_without_a_second_clock_deletes_by_size_and_reports_its_wait(tmp_path, monkeypatch):
     monkeypatch.setattr(watch, "_REPORT_ALONE_AFTER_S", 3.0)
 

@@ -18,12 +18,27 @@ MAX_CLOCKS: Final = 5
 """A broker compares at most this many clocks, including its own, so the cost does not grow with the cluster."""
 
 
+class AgreedTime(NamedTuple):
+    """The last time that a majority has confirmed, as the brokers' monotonic clocks have continued it.
+
+    The two leads are equal unless those clocks have diverged since, because a machine was paused or its clock drifts.
+    """
+
+    earliest_lead_ms: int
+    latest_lead_ms: int
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether the true time is only known to lie between the two leads."""
+        return self.earliest_lead_ms != self.latest_lead_ms
+
+
 class Reading(NamedTuple):
     """Another broker's response."""
 
     machine_lead_ms: int
     """The clock of that broker's machine. Only these vote, because agreed times would confirm each other forever."""
-    agreed_lead_ms: int | None
+    agreed: AgreedTime | None
     """The last time that a majority has confirmed to that broker, if any."""
     received_at: float
 
@@ -38,7 +53,16 @@ def majority_lead_ms(leads_ms: Collection[int], voter_count: int) -> int | None:
     return lower_ms if upper_ms - lower_ms <= MAX_SKEW_MS else None
 
 
-def inherited_lead_ms(readings: Collection[Reading]) -> int | None:
-    """Return the time on which a majority agreed before this broker started, if another broker still knows it."""
-    leads_ms = [reading.agreed_lead_ms for reading in readings if reading.agreed_lead_ms is not None]
-    return min(leads_ms, default=None)
+def continued_time(own: AgreedTime | None, readings: Collection[Reading]) -> AgreedTime | None:
+    """Return the agreed time without a majority. A broker that has none of its own inherits that of the others."""
+    others = [reading.agreed for reading in readings if reading.agreed is not None]
+    if not others:
+        return own
+    earliest_ms, latest_ms = own or min(others)
+    # Small differences are ignored, or the delay of each response would widen the range further.
+    for other in others:
+        if other.earliest_lead_ms < earliest_ms - MAX_SKEW_MS:
+            earliest_ms = other.earliest_lead_ms
+        if other.latest_lead_ms > latest_ms + MAX_SKEW_MS:
+            latest_ms = other.latest_lead_ms
+    return AgreedTime(earliest_ms, latest_ms)

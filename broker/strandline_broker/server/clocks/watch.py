@@ -17,10 +17,16 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.net.peers import PeerError
 from strandline_broker.problems import Kind
 from strandline_broker.seams.clock import MAX_DEVIATION_MS
-from strandline_broker.server.clocks.agreement import MAX_CLOCKS, Reading, inherited_lead_ms, majority_lead_ms
+from strandline_broker.server.clocks.agreement import (
+    MAX_CLOCKS,
+    AgreedTime,
+    Reading,
+    continued_time,
+    majority_lead_ms,
+)
 from strandline_broker.server.slowness.probes import CLOCKS_OFFSET
 from strandline_broker.wire.apis import PROBE_KEY
-from strandline_broker.wire.primitives import INT32
+from strandline_broker.wire.primitives import INT32, INT64
 from strandline_cluster.formats import FORMAT_9
 from strandline_cluster.reports.clock_skew import (
     MAX_SKEW_MS,
@@ -51,6 +57,7 @@ _REPORT_ALONE_AFTER_S: Final = 600.0
 _REQUEST: Final = INT32.pack(-1)
 """The probe names no sender, so that it has no effect on the detection of slow brokers."""
 _CLOCKS: Final = struct.Struct(">qq")
+"""The machine's time and the earliest agreed time. The latest agreed time follows only if it differs."""
 _NOT_AGREED: Final = -1
 
 
@@ -98,7 +105,9 @@ class ClockWatch:
         self._abstainers: dict[int, str] = {}
         self._has_majority = False
         # The last time that a majority has confirmed, to this broker or to another one.
-        self._agreed_lead_ms: int | None = None
+        self._agreed: AgreedTime | None = None
+        # Since when the machine's clock has awaited a majority without being contradicted by another clock.
+        self._uncontradicted_since: float | None = None
         # The machine's clock at the last vote.
         self._own_lead_ms = clock.machine_lead_ms()
         # Since when the broker has had neither an agreed time nor a second clock.
@@ -112,10 +121,13 @@ class ClockWatch:
 
     def encode_clocks(self) -> bytes:
         """Return the end of the response to a probe."""
-        agreed_ms = _NOT_AGREED
-        if self._agreed_lead_ms is not None:
-            agreed_ms = self._agreed_lead_ms + self._clock.monotonic_ms()
-        return _CLOCKS.pack(self._clock.machine.now_ms(), agreed_ms)
+        machine_ms, monotonic_ms = self._clock.machine.now_ms(), self._clock.monotonic_ms()
+        if self._agreed is None:
+            return _CLOCKS.pack(machine_ms, _NOT_AGREED)
+        clocks = _CLOCKS.pack(machine_ms, self._agreed.earliest_lead_ms + monotonic_ms)
+        if self._agreed.has_diverged:
+            clocks += INT64.pack(self._agreed.latest_lead_ms + monotonic_ms)
+        return clocks
 
     def is_jump_undecided(self) -> bool:
         """Return whether the machine's clock has jumped, and a majority has neither followed nor outvoted it yet."""
@@ -202,10 +214,14 @@ class ClockWatch:
         self._vote()
 
     def _decode_reading(self, body: memoryview) -> Reading:
-        machine_ms, agreed_ms = _CLOCKS.unpack_from(body, CLOCKS_OFFSET)
+        machine_ms, earliest_ms = _CLOCKS.unpack_from(body, CLOCKS_OFFSET)
+        rest = body[CLOCKS_OFFSET + _CLOCKS.size :]
+        latest_ms = INT64.unpack_from(rest)[0] if len(rest) >= INT64.size else earliest_ms
         monotonic_ms = self._clock.monotonic_ms()
-        agreed_lead_ms = None if agreed_ms == _NOT_AGREED else agreed_ms - monotonic_ms
-        return Reading(machine_ms - monotonic_ms, agreed_lead_ms, self._clock.monotonic())
+        agreed = None
+        if earliest_ms != _NOT_AGREED:
+            agreed = AgreedTime(earliest_ms - monotonic_ms, latest_ms - monotonic_ms)
+        return Reading(machine_ms - monotonic_ms, agreed, self._clock.monotonic())
 
     def _live_readings(self) -> dict[int, Reading]:
         oldest_at = self._clock.monotonic() - _MAX_READING_AGE_S
@@ -224,10 +240,11 @@ class ClockWatch:
             # The other clocks may have jumped too, as when a laptop wakes up.
             for peer in self._peers.values():
                 peer.reading = None
+            self._uncontradicted_since = self._clock.monotonic()
         self._own_lead_ms = self._clock.machine_lead_ms()
         voter_count = len(self._other_voters()) + 1
         if voter_count == 1:
-            self._has_majority, self._agreed_lead_ms = True, None
+            self._has_majority, self._agreed = True, None
             self._trusted_lead_ms = self._own_lead_ms
             self._update_fallback(is_alone=False)
             self._clock.trust_machine()
@@ -238,17 +255,44 @@ class ClockWatch:
         majority_ms = majority_lead_ms([self._own_lead_ms, *other_leads_ms], voter_count)
         self._has_majority = majority_ms is not None
         if majority_ms is not None:
-            self._agreed_lead_ms = majority_ms
-        elif self._agreed_lead_ms is None:
-            self._agreed_lead_ms = inherited_lead_ms(readings)
-
-        self._update_fallback(is_alone=self._agreed_lead_ms is None and not readings)
-        if self._agreed_lead_ms is not None:
-            self._clock.agree(self._agreed_lead_ms)
-        elif self._fallback_lead_ms is not None:
-            self._clock.mark_unconfirmed([self._fallback_lead_ms])
+            self._agreed = AgreedTime(majority_ms, majority_ms)
         else:
-            self._clock.mark_unconfirmed(other_leads_ms)
+            self._agreed = continued_time(self._agreed, readings)
+
+        if self._has_majority or self._contradicting_readings():
+            self._uncontradicted_since = None
+        elif readings and self._uncontradicted_since is None:
+            self._uncontradicted_since = self._clock.monotonic()
+        self._update_fallback(is_alone=self._agreed is None and not readings)
+        self._set_clock(other_leads_ms)
+
+    def _set_clock(self, other_leads_ms: list[int]) -> None:
+        agreed, fallback_ms = self._agreed, self._fallback_lead_ms
+        if agreed is None:
+            self._clock.mark_unconfirmed(other_leads_ms if fallback_ms is None else [fallback_ms])
+        elif self._may_have_slept(agreed):
+            self._clock.agree_on_range(agreed.earliest_lead_ms, self._own_lead_ms)
+        elif agreed.has_diverged:
+            self._clock.agree_on_range(agreed.earliest_lead_ms, agreed.latest_lead_ms)
+        else:
+            self._clock.agree(agreed.latest_lead_ms)
+
+    def _contradicting_readings(self) -> dict[int, Reading]:
+        """Return the live readings that disagree with the machine's clock, by broker id."""
+        return {
+            broker_id: reading
+            for broker_id, reading in self._live_readings().items()
+            if abs(reading.machine_lead_ms - self._own_lead_ms) > MAX_SKEW_MS
+        }
+
+    def _may_have_slept(self, agreed: AgreedTime) -> bool:
+        """Return whether the machine's clock is ahead, and the other brokers have had time to contradict it.
+
+        The monotonic clock stops while a machine sleeps, so a correct wall clock then seems to jump ahead.
+        """
+        since = self._uncontradicted_since
+        has_waited = since is not None and self._clock.monotonic() >= since + REPORT_AFTER_S
+        return has_waited and self._own_lead_ms > agreed.latest_lead_ms + MAX_SKEW_MS
 
     def _update_fallback(self, *, is_alone: bool) -> None:
         if not is_alone:
@@ -295,16 +339,32 @@ class ClockWatch:
 
     def _describe_skew(self) -> str | None:
         """Return how the machine's clock disagrees, or None if it does not."""
-        if self._agreed_lead_ms is not None:
-            skew_ms = self._own_lead_ms - self._agreed_lead_ms
-            if abs(skew_ms) <= MAX_SKEW_MS:
-                return None
+        agreed = self._agreed
+        if agreed is None:
+            return self._describe_tie("deletion by age follows the earlier clock")
+        skew_ms = self._own_lead_ms - agreed.latest_lead_ms
+        if self._may_have_slept(agreed):
+            return (
+                f"the broker's clock is {describe_skew(skew_ms)} the last agreed time, and its machine may have "
+                "slept, so deletion by age is that much late until most brokers respond"
+            )
+        if agreed.has_diverged:
+            return self._describe_tie("deletion by age follows the earlier clock") or (
+                "the brokers' clocks have diverged, and no majority decides between them, so deletion by age "
+                "follows the earlier clock"
+            )
+        if abs(skew_ms) > MAX_SKEW_MS:
             return f"the broker's clock is {describe_skew(skew_ms)} the brokers' agreed time, which it uses instead"
-        for broker_id, reading in self._live_readings().items():
-            skew_ms = self._own_lead_ms - reading.machine_lead_ms
-            if abs(skew_ms) > MAX_SKEW_MS:
-                return (
-                    f"the broker's clock is {describe_skew(skew_ms)} that of broker {broker_id}, and no majority "
-                    "decides between them, so deletion by age follows the earlier clock"
-                )
-        return None
+        return None if self._has_majority else self._describe_tie("the last agreed time applies")
+
+    def _describe_tie(self, effect: str) -> str | None:
+        """Name a broker whose clock disagrees with the machine's clock, or return None if there is none."""
+        readings = self._contradicting_readings()
+        if not readings:
+            return None
+        broker_id = min(readings)
+        skew_ms = self._own_lead_ms - readings[broker_id].machine_lead_ms
+        return (
+            f"the broker's clock is {describe_skew(skew_ms)} that of broker {broker_id}, and no majority "
+            f"decides between them, so {effect}"
+        )

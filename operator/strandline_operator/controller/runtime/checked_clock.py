@@ -3,7 +3,7 @@
 | the two clocks | the operator's time |
 |---|---|
 | agree, or there is no API server | its own clock |
-| disagree, but have agreed before | the last agreed time, continued with the monotonic clock |
+| disagree, but have agreed before | the last agreed time, continued with the monotonic clock (`_continue_time`) |
 | have disagreed since the start | the API server's clock; a grace period ends only when it has ended by both clocks |
 
 See docs/design/clocks.md.
@@ -66,8 +66,19 @@ class CheckedClock:
         if now >= self._skewed_since + REPORT_AFTER_S:
             skew = f"the operator's clock is {describe_skew(own_ms - server_ms)} the API server's"
         if self._agreed_lead_ms is not None:
-            return CheckedTime(self._agreed_lead_ms + round(1000 * now), 0, skew)
+            return _continue_time(self._agreed_lead_ms + round(1000 * now), server_ms, leases, skew)
         # If the API server is behind, a grace period that starts at its time would end when its clock is corrected.
         # So a later time applies if both this process and a broker have reached it.
         now_ms = max(server_ms, min(own_ms, newest_renewal_ms(leases)))
         return CheckedTime(now_ms, now_ms - min(own_ms, server_ms), skew)
+
+
+def _continue_time(
+    agreed_ms: int, server_ms: int, leases: Iterable[BrokerLease], skew: str | None
+) -> CheckedTime:
+    """Check the last agreed time against the API server, because a monotonic clock can pause or drift too."""
+    if abs(agreed_ms - server_ms) <= MAX_SKEW_MS:
+        return CheckedTime(agreed_ms, 0, skew)
+    # A later time applies if both the API server and a broker have reached it.
+    now_ms = max(agreed_ms, min(server_ms, newest_renewal_ms(leases)))
+    return CheckedTime(now_ms, now_ms - min(agreed_ms, server_ms), skew)
