@@ -49,6 +49,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.scanner import IS_COMPILED
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.lifecycle.suspension import suspension_of
+from strandline_cluster.partitions.default_replicas import expected_factor, full_isr_size
 from strandline_cluster.partitions.demotions import demoted_id
 from strandline_tiered.stores.counting_store import MonthlyCost, monthly_cost
 
@@ -856,7 +857,7 @@ _TOPIC: Final[tuple[_Row[TopicTotals], ...]] = (
     _Row(
         "strandline_topic_under_replicated_partitions",
         _GAUGE,
-        "Leader partitions with out-of-sync replicas.",
+        "Leader partitions with out-of-sync or missing replicas.",
         lambda topic: topic.under_replicated,
         "topic",
     ),
@@ -1309,7 +1310,7 @@ class TopicTotals:
         log = partition.log
         self.partitions += 1
         if partition.leadership is not None:
-            self._add_leader(partition)
+            self._add_leader(partition, _expected_factor_of(partition.topic, view))
         elif partition.leader_id < 0:
             state_in_store = view.partition(partition.topic, partition.index) if view is not None else None
             if state_in_store is None or state_in_store.leader < 0:
@@ -1325,14 +1326,13 @@ class TopicTotals:
         self.replicated_out += partition.replicated_out
         self.unsynced_records += log.end_offset - log.synced_end
 
-    def _add_leader(self, partition: Partition) -> None:
+    def _add_leader(self, partition: Partition, expected_replicas: int) -> None:
         """Count the state of a partition's replicas, which only its leader knows."""
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
         state = leadership.state
         self.leaders += 1
-        # As in Kafka, a replica that is still being added does not make the partition under-replicated.
-        if len(state.isr) < len(state.replicas) - len(state.adding):
+        if len(state.isr) < full_isr_size(state, expected_replicas):
             self.under_replicated += 1
         if partition.isr_size < partition.min_isr:
             self.under_min_isr += 1
@@ -1344,6 +1344,12 @@ class TopicTotals:
             lag = partition.log.end_offset - follower.log_end
             if lag > self.max_follower_lag and broker_id in state.replicas:
                 self.max_follower_lag = lag
+
+
+def _expected_factor_of(topic_name: str, view: ClusterCache | None) -> int:
+    if view is None or topic_name not in view.topics:
+        return 0
+    return expected_factor(view.cluster, topic_name, view.topics[topic_name].slices[0].default_factor)
 
 
 @dataclass(slots=True)

@@ -54,6 +54,7 @@ from strandline_cluster.model import (
     http_endpoint,
 )
 from strandline_cluster.partitions import transitions
+from strandline_cluster.partitions.default_replicas import expected_factor, full_isr_size
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.reports.headroom import UNKNOWN_HEADROOM, Headroom
 from strandline_cluster.reports.reasons import ADVICE, POSITIVE
@@ -553,13 +554,13 @@ class Overview:
         for name, topic in sorted(view.topics.items()):
             leaders, under_replicated = [], []
             hosts = layout.hosts[name] = set()
+            expected = expected_factor(view.cluster, name, topic.slices[0].default_factor)
             for index, state in topic.partitions():
                 leaders.append(state.leader)
                 layout.leads[state.leader] += 1
                 layout.replicas.update(state.replicas)
                 hosts.update(state.replicas)
-                # A replica that a reassignment is still adding is not expected to be in sync yet.
-                if len(state.isr) < len(state.replicas) - len(state.adding):
+                if len(state.isr) < full_isr_size(state, expected):
                     under_replicated.append(index)
                 if transitions.is_reassigning(state):
                     layout.moving += 1

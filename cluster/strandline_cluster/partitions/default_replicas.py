@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from strandline_cluster.model import Cluster, DefaultFactor
+from strandline_cluster.model import Cluster, DefaultFactor, PartitionState
+from strandline_cluster.partitions import internal_topics
 from strandline_cluster.settings.topic_config import InvalidTopicConfig, Unit, parse_value, parse_whole_number
 
 BUILT_IN_FACTOR: Final = 3
@@ -53,6 +54,33 @@ def _declared_factor(cluster: Cluster) -> int | None:
         if 1 <= factor <= MAX_FACTOR:
             declared = factor
     return declared
+
+
+def expected_factor(cluster: Cluster | None, topic_name: str, default: DefaultFactor | None) -> int:
+    """Return the number of replicas that a topic should reach, or 0 if it has no such target.
+
+    `default` is the default replication factor that the topic follows. Internal topics have a target too. A scale-down
+    or a drain is deliberate, so it lowers the result.
+    """
+    if cluster is None:
+        return 0
+    if topic_name in internal_topics.INTERNAL_TOPICS:
+        target = internal_topics.configured_factor(cluster.config, topic_name)
+    elif default is not None:
+        target = default.replicas
+    else:
+        return 0
+    drained = sum(broker_id < cluster.replicas for broker_id in cluster.drained)
+    return min(target, cluster.replicas - drained)
+
+
+def full_isr_size(state: PartitionState, expected: int) -> int:
+    """Return the size of the ISR below which a partition is under-replicated. `expected` is from `expected_factor`.
+
+    As in Kafka, a replica that a move is adding does not count. A number that a Kafka client chose replaces the target.
+    """
+    assigned = len(state.replicas) - len(state.adding)
+    return assigned if state.overrides_factor else max(assigned, expected)
 
 
 def min_insync_replicas(config: Mapping[str, str]) -> int:

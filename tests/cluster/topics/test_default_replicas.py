@@ -12,6 +12,7 @@ from tests.harness.brokers.in_process import eventually, until
 from tests.harness.brokers.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring.metrics import take_snapshot
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import CLUSTER, Object, new_object
 from strandline_cluster.model import TOPIC as TOPIC_KIND
@@ -352,3 +353,18 @@ async def test_the_transaction_log_starts_with_its_minimum_and_grows(tmp_path):
         await reports(three, CLUSTER, "PartitionsUnderReplicated")
         await set_cluster(three, cordonedBrokers=[])
         await until(lambda: factors() == {3})
+
+
+async def test_the_metrics_count_a_replica_that_a_cordon_withholds(tmp_path):
+    async with trio(tmp_path) as three:
+        await set_cluster(three, cordonedBrokers=[2])
+        await apply_bare_topic(three)
+        for spec, replicas, expected in (
+            ({}, 2, 1),
+            ({"drainedBrokers": [2]}, 2, 0),
+            ({"drainedBrokers": [], "cordonedBrokers": []}, 3, 0),
+        ):
+            await set_cluster(three, **spec)
+            await has_replicas(three, replicas)
+            await asyncio.sleep(1)
+            assert take_snapshot(three.leader()).topics[TOPIC].under_replicated == expected

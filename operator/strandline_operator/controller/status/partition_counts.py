@@ -16,6 +16,7 @@ from strandline_cluster.model import (
     NO_LEADER,
     PartitionState,
 )
+from strandline_cluster.partitions.default_replicas import full_isr_size
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.partitions.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_cluster.reports.reasons import Reason
@@ -137,8 +138,8 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
             if number in unopened and state.leader in live:
                 counts.unopened.append(name)
             assigned = len(state.replicas) - len(state.adding)
-            target = _target(state, expected)
-            if in_sync < max(assigned, target):
+            target = full_isr_size(state, expected)
+            if in_sync < target:
                 counts.under_replicated.append(name)
                 if assigned < target:
                     counts.below_target += 1
@@ -157,13 +158,8 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
 
 
 def _is_healthy(state: PartitionState, live: Live, expected: int) -> bool:
-    wanted = max(len(state.replicas), _target(state, expected))
+    wanted = max(len(state.replicas), full_isr_size(state, expected))
     return state.leader in live and _count_in_sync(state, live) >= wanted
-
-
-def _target(state: PartitionState, expected: int) -> int:
-    """Return `expected`, which is the topic's target, or 0 if a Kafka client chose the partition's number of replicas."""
-    return 0 if state.overrides_factor else expected
 
 
 def _count_in_sync(state: PartitionState, live: Live) -> int:

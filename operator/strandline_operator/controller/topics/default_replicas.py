@@ -27,8 +27,11 @@ from strandline_cluster.model import (
     PartitionState,
     Topic,
 )
-from strandline_cluster.partitions import internal_topics
-from strandline_cluster.partitions.default_replicas import default_factor, min_insync_replicas
+from strandline_cluster.partitions.default_replicas import (
+    default_factor,
+    expected_factor,
+    min_insync_replicas,
+)
 from strandline_cluster.partitions.transitions import is_reassigning, target_of
 from strandline_cluster.reports.reasons import Effect, Reason
 from strandline_cluster.reports.wording import plural
@@ -183,22 +186,8 @@ def reachable_targets(world: World) -> dict[UUID, int]:
 
 
 def expected_replicas(world: World, sets: TopicSets) -> int:
-    """Return the number of replicas below which a topic counts as under-replicated, or 0 if it has no target.
-
-    Internal topics have a target too. A scale-down or a drain is deliberate, so it lowers the result.
-    """
-    cluster = world.cluster
-    if cluster is None:
-        return 0
-    if sets.topic_name in internal_topics.INTERNAL_TOPICS:
-        target = internal_topics.configured_factor(cluster.config, sets.topic_name)
-    else:
-        default = target_of_topic(world, sets)
-        if default is None:
-            return 0
-        target = default.replicas
-    drained = sum(broker_id < cluster.replicas for broker_id in cluster.drained)
-    return min(target, cluster.replicas - drained)
+    """Return the number of replicas below which a topic counts as under-replicated, or 0 if it has no target."""
+    return expected_factor(world.cluster, sets.topic_name, target_of_topic(world, sets))
 
 
 def scale_down_floors(world: World, pending: Iterable[Topic] = ()) -> dict[UUID, int]:
