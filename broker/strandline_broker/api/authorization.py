@@ -35,14 +35,21 @@ from __future__ import annotations
 import logging
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.security.authorizer import Authorizer
-from strandline_cluster.access.acl import CLUSTER_NAME, OPERATIONS, Operation, ResourceType, normal_host
+from strandline_cluster.access.acl import (
+    CLUSTER_NAME,
+    OPERATIONS,
+    AclRule,
+    Operation,
+    ResourceType,
+    normal_host,
+)
 from strandline_cluster.model import ACCESS_RULES, CLUSTER, Authorization, ClusterState
 
 if TYPE_CHECKING:
@@ -198,6 +205,7 @@ class Access:
         self._authorizer: Authorizer | None = None
         # Whether `_authorizer` reflects the settings and the ACLs. Otherwise the next check calls `_reload`.
         self._is_current = False
+        self._retained_denials: Sequence[AclRule] = ()
         self._log = RateLimitedLog(logger, now)
         self.is_on = True
         """False only if authorization is known to be off. Hot paths test this flag to skip all checks."""
@@ -213,9 +221,17 @@ class Access:
             or _has_recovery_hold(change.old)
             or _has_recovery_hold(change.new)
         ):
-            self._authorizer = None
-            self._is_current = False
-            self.is_on = True  # until `_reload` has found otherwise
+            self._discard_authorizer()
+
+    def enforce_denials(self, rules: Sequence[AclRule]) -> None:
+        """Set the Deny rules that apply in addition to those of the view (see `authentication.retained_denials`)."""
+        self._retained_denials = rules
+        self._discard_authorizer()
+
+    def _discard_authorizer(self) -> None:
+        self._authorizer = None
+        self._is_current = False
+        self.is_on = True  # until `_reload` has found otherwise
 
     def _settings(self) -> Authorization | None:
         """Return the authorization settings in effect, or None if authorization is off."""
@@ -235,7 +251,8 @@ class Access:
             return
         rule_objects = self._view.access_rules()
         are_rules_loaded = rule_objects is not None
-        rules = (rule for part in rule_objects or () for rule in part.rules)
+        rules = [rule for part in rule_objects or () for rule in part.rules]
+        rules += self._retained_denials
         # Before the ACLs are loaded, every resource would seem to have no ACL, and this setting would allow everything.
         allow_if_no_rule = settings.allow_if_no_rule and are_rules_loaded
         self._authorizer = Authorizer(rules, settings.super_users, allow_if_no_rule=allow_if_no_rule)

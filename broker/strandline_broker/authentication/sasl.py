@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.sasl import SaslAuthenticator, SaslSettings
 from strandline_broker.authentication.file_version import FileVersion, read_version
+from strandline_broker.authentication.retained_denials import RetainedDenials
 from strandline_broker.config.listeners import SASL_PLAINTEXT, ResolvedListener
 from strandline_broker.security.exchange import OAUTHBEARER, PLAIN
 from strandline_broker.security.users import (
@@ -42,13 +43,14 @@ from strandline_cluster.stores.store import Unavailable
 from strandline_cluster.validation.yaml_text import TextError, decode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from strandline_broker.authentication.token_issuer import TokenIssuer
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.threads import Threads
+    from strandline_cluster.access.acl import AclRule
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
@@ -120,6 +122,7 @@ class SaslService:
         store: ClusterStore,
         view: ClusterView,
         on_removed: Callable[[frozenset[str]], None],
+        enforce_denials: Callable[[Sequence[AclRule]], None],
         login_rejection: Callable[[str], str],
         clock: Clock,
         rng: random.Random,
@@ -128,7 +131,7 @@ class SaslService:
         """Load the users. Raises OSError with a user-facing message if the users file is unusable.
 
         `on_removed` is called with the names of deleted users. `login_rejection` returns the reason why a token's subject
-        may not authenticate, or an empty string.
+        may not authenticate, or an empty string. See `RetainedDenials` for `enforce_denials`.
         """
         file = None
         if config.sasl_users_file is not None:
@@ -137,7 +140,9 @@ class SaslService:
             except UsersError as error:
                 raise OSError(f"sasl_users_file: {error}") from None
         fallback_secret = rng.randbytes(SECRET_BYTES)
-        users = UserDirectory(file, store, view, fallback_secret, config.sasl_users_directory, on_removed)
+        users = UserDirectory(
+            file, store, view, fallback_secret, config.sasl_users_directory, on_removed, enforce_denials
+        )
         await users.begin()
         issuer = await _open_issuer(config, clock, login_rejection)
         return cls(config, users, issuer, clock=clock, rng=rng, threads=threads)
@@ -227,6 +232,7 @@ class UserDirectory:
         fallback_secret: bytes,
         backup: str | None,
         on_removed: Callable[[frozenset[str]], None],
+        enforce_denials: Callable[[Sequence[AclRule]], None] = lambda _: None,
     ) -> None:
         """`backup` is a directory with a copy of the cluster's users, used if the store is unavailable at startup.
 
@@ -247,6 +253,8 @@ class UserDirectory:
         self.bytes_by_user: dict[str, int] | None = None
         """The space that each of the cluster's users takes in their Secret, or None until it has been read."""
         self.current = self._merged_users()
+        self._denials = RetainedDenials(enforce_denials)
+        view.on_change(lambda change: self._denials.retain(change, self._cluster_users))
 
     @property
     def is_unknown(self) -> bool:
@@ -274,11 +282,11 @@ class UserDirectory:
             self._update_current()
 
     async def follow_cluster(self) -> None:
-        """Reload the cluster's users on each change notification, and periodically."""
+        """Reload the cluster's users on each change notification, for each retained Deny rule, and periodically."""
         is_outage_logged = False
         while True:
             # Take the version before the read, so that a change during the read causes another one.
-            version = self._announced_version()
+            version, removal_count = self._announced_version(), self._denials.removal_count
             try:
                 await self._read_cluster()
             except Unavailable as error:
@@ -289,17 +297,21 @@ class UserDirectory:
             else:
                 is_outage_logged = False
                 wait_s = RELOAD_INTERVAL_S
-            await self._wait_for_change(version, wait_s)
+            await self._wait_for_change(version, removal_count, wait_s)
 
-    async def _wait_for_change(self, version: str, wait_s: float) -> None:
+    async def _wait_for_change(self, version: str, removal_count: int, wait_s: float) -> None:
+        def has_changed(_: ClusterView) -> bool:
+            return self._announced_version() != version or self._denials.removal_count != removal_count
+
         with contextlib.suppress(TimeoutError):
-            await self._view.wait_until(lambda _: self._announced_version() != version, wait_s)
+            await self._view.wait_until(has_changed, wait_s)
 
     def _announced_version(self) -> str:
         state = self._view.state
         return state.users_version if state is not None else ""
 
     async def _read_cluster(self) -> None:
+        removal_count = self._denials.removal_count
         data = await read_credentials(self._store, self._view.cluster_name)
         self._has_read_store = True
         is_missing = not data
@@ -310,8 +322,10 @@ class UserDirectory:
             # the User resources again within seconds. Keep the users for now, and drop them only if the next read
             # also finds nothing.
             logger.warning("the Secret with the cluster's users is gone; keeping them until the next reload")
-        elif data != self._loaded_data:
+            return
+        if data != self._loaded_data:
             await self._load(data)
+        self._denials.release(removal_count)
 
     async def _load(self, data: Mapping[str, str]) -> None:
         entries = await asyncio.to_thread(entries_of, data)

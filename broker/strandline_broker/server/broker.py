@@ -718,7 +718,7 @@ class Broker:
             self.server,
             store=self.store,
             view=self.view,
-            login_rejection=self.access.login_rejection,
+            access=self.access,
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,

@@ -8,8 +8,8 @@ from strandline_broker.net.metrics import CloseReason
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
 
+    from strandline_broker.api.authorization import Access
     from strandline_broker.authentication.sasl import SaslService
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.server import Server
@@ -26,7 +26,7 @@ async def start_sasl(
     *,
     store: ClusterStore,
     view: ClusterView,
-    login_rejection: Callable[[str], str],
+    access: Access,
     tasks: Tasks,
     clock: Clock,
     rng: random.Random,
@@ -34,7 +34,7 @@ async def start_sasl(
 ) -> SaslService | None:
     """Load the credentials, and keep refreshing them on `tasks`. Return None if no listener uses SASL.
 
-    See `SaslService.open` for `login_rejection`. Raises OSError with a message for the user if users cannot be loaded.
+    Raises OSError with a message for the user if users cannot be loaded.
     """
     listeners = frozenset(
         listener.name for listener in config.resolve_listeners() if listener.sasl_mechanisms
@@ -48,7 +48,8 @@ async def start_sasl(
         store=store,
         view=view,
         on_removed=lambda users: _end_sessions(server, listeners, users),
-        login_rejection=login_rejection,
+        enforce_denials=access.enforce_denials,
+        login_rejection=access.login_rejection,
         clock=clock,
         rng=rng,
         threads=threads,

@@ -356,7 +356,9 @@ class AccessWorld:
         access = Access(view, None, self.loop.time)
         if self._volume and not empty_volume:
             view.from_bytes(self._volume)
-        logins = UserDirectory(None, store, view, bytes(32), None, lambda removed: None)
+        logins = UserDirectory(
+            None, store, view, bytes(32), None, lambda removed: None, access.enforce_denials
+        )
         tasks = [self.loop.create_task(view.run()), self.loop.create_task(logins.follow_cluster())]
         self.loop.run_until_complete(asyncio.sleep(0.001))
         self.broker = SimpleNamespace(
