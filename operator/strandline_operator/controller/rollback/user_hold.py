@@ -22,6 +22,7 @@ from strandline_cluster.access.acl import AclRule, PatternType, Permission
 from strandline_cluster.model import MAX_RULES
 from strandline_cluster.reports.wording import first_names
 from strandline_operator.controller.rollback.hold import describe_change, held_problem
+from strandline_operator.controller.users.removed_grants import without_removed_grants
 from strandline_operator.controller.users.user_plans import Plan, StoredRules, owner_namespace
 
 
@@ -68,7 +69,13 @@ class UserHold:
                 restored_version = self._restored.setdefault(key, version)
                 is_edited = version != restored_version
             if plan.rules is None or plan.narrows is not None:
-                continue  # These plans keep the stored rules, within the limits of the recovered tenants.
+                # These plans keep the stored rules, within the limits of the recovered tenants.
+                narrowed = without_removed_grants(plan, stored.get(key))
+                if is_edited:
+                    plans[key] = narrowed
+                elif narrowed.rules != plan.rules:
+                    differences.append(f"User {plan.owner}: it loses the Allow rules that its spec lacks")
+                continue
             # Deny rules and quotas must precede a password, and a new User may be meant to block a client at once.
             needs_limits = plan.user is not None and (
                 is_edited or plan.user.has_password or plan.user.uid not in self._initial_uids

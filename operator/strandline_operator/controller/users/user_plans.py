@@ -23,8 +23,9 @@ store (`Stored`), and returns a `Plan` for each User:
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
-There are two exceptions:
+There are three exceptions:
 
+- An invalid User loses the Allow rules that were removed from its spec. The caller applies `removed_grants` for that.
 - An invalid User must not be able to authenticate without its Deny rules. If its AccessRules disappear, it loses its
   credential, and its Deny rules and quota are written back from a copy (`last_valid`). It also has no credential while
   it declares Deny rules and has no AccessRules.
@@ -42,7 +43,7 @@ import itertools
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.security.users import check_new_name, is_reserved
 from strandline_cluster.access import acl, tenancy
@@ -311,26 +312,29 @@ def access_rules(user: User) -> tuple[AclRule, ...]:
 
     The entries of `acls` have the shape that they have in Strimzi's KafkaUser.
     """
-    rules = []
-    for entry in user.acls:
-        resource = entry["resource"]
-        kind = acl.ResourceType.parse(resource["type"])
-        is_prefixed = resource.get("patternType", "literal") == "prefix"
-        default_name = acl.CLUSTER_NAME if kind is acl.ResourceType.CLUSTER else ""
-        name = resource.get("name") or default_name
-        operations = entry.get("operations") or [entry["operation"]]
-        for operation in operations:
-            rule = AclRule(
-                kind,
-                name,
-                f"User:{user.username}",
-                acl.Operation.parse(operation),
-                acl.Permission.parse(entry.get("type", "allow")),
-                acl.PatternType.PREFIXED if is_prefixed else acl.PatternType.LITERAL,
-                entry.get("host", "*"),
-            )
-            rules.append(acl.check_rule(rule))
+    rules = (acl.check_rule(rule) for entry in user.acls for rule in expand_acl(entry, user.username))
     return tuple(dict.fromkeys(rules))
+
+
+def expand_acl(entry: Mapping[str, Any], username: str) -> list[AclRule]:
+    """Return one rule for each operation of an entry of `acls`, without checking its names. Raises ValueError."""
+    resource = entry["resource"]
+    kind = acl.ResourceType.parse(resource["type"])
+    is_prefixed = resource.get("patternType", "literal") == "prefix"
+    default_name = acl.CLUSTER_NAME if kind is acl.ResourceType.CLUSTER else ""
+    operations = entry.get("operations") or [entry["operation"]]
+    return [
+        AclRule(
+            kind,
+            resource.get("name") or default_name,
+            f"User:{username}",
+            acl.Operation.parse(operation),
+            acl.Permission.parse(entry.get("type", "allow")),
+            acl.PatternType.PREFIXED if is_prefixed else acl.PatternType.LITERAL,
+            entry.get("host", "*"),
+        )
+        for operation in operations
+    ]
 
 
 def quotas(user: User) -> tuple[Quota, ...]:

@@ -64,6 +64,7 @@ from strandline_operator.controller.rollback.user_hold import UserHold
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import group_plans, renames
 from strandline_operator.controller.users.client_users import ClientUsers, describe_loss, next_client_users
+from strandline_operator.controller.users.removed_grants import without_removed_grants
 from strandline_operator.controller.users.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.users.user_plans import (
     ANNOTATION_RESTRICTIONS_ONLY,
@@ -238,6 +239,8 @@ class Enforcement:
             if hold is None or hold.era != self.recovery.era or self._rules is None:
                 return
             self.differences = tuple(hold.restrict(plans, self._rules, declared.listed))
+        elif self._rules is not None:
+            plans = {key: without_removed_grants(plan, self._rules.get(key)) for key, plan in plans.items()}
         self.plans = plans
         if not revoke_only and not self.recovery.is_held:
             renames.report_waiting_heirs(plans, self.stored)

@@ -41,7 +41,7 @@ def edit_rules(world, path, value):
 
 @pytest.mark.parametrize("mistake", model.MISTAKES)
 def test_an_invalid_user_keeps_its_last_valid_state_until_it_is_deleted(world, mistake):
-    world.apply("a", Spec("alice", mistake=mistake))
+    world.apply("a", Spec("alice", (SALARIES,), mistake=mistake))
     world.run()
     world.stop_operator()
     world.converge()
@@ -53,6 +53,43 @@ def test_an_invalid_user_keeps_its_last_valid_state_until_it_is_deleted(world, m
     world.run()
     assert world.password_holder("alice") is None
     assert not world.stored_rules("a")
+
+
+@pytest.mark.parametrize("mistake", ["host", "quota", "cluster name", "username"])
+def test_an_invalid_user_loses_a_removed_allow_rule_and_gains_nothing(world, mistake):
+    world.apply("a", Spec("alice", (Rule("salaries", "Write"),), mistake=mistake))
+    world.run(1.0)
+    assert not world.allows("alice", "Read", "salaries")
+    world.converge()
+    assert not world.allows("alice", "Write", "salaries")
+    assert not world.allows("alice", "Read", "orders")
+    assert not world.allows("stranger", "Read", "salaries")
+    assert world.ready("a").endswith("Allow rules that were removed from the spec are revoked")
+    world.apply("a", ALICE)
+    world.converge()
+    assert_alice_is_unchanged(world)
+
+
+@pytest.mark.parametrize("wider", [Rule("sal-"), Rule("*"), Rule("salaries", "All")])
+def test_an_invalid_user_keeps_what_both_specs_allow(world, wider):
+    world.apply("a", Spec("alice", (wider,), mistake="quota"))
+    world.run()
+    assert_alice_is_unchanged(world)
+    world.stop_broker()  # The model does not know the operation All.
+    world.apply("a", Spec("alice", (wider,)))
+    world.run()
+    world.apply("a", Spec("alice", (SALARIES,), mistake="quota"))
+    world.run()
+    own_rules = {rule for rule in world.stored_rules("a") if rule.principal == "User:alice"}
+    assert own_rules == {SALARIES.for_user("alice")}
+
+
+def test_a_mistyped_host_does_not_revoke_its_rule(world):
+    world.apply("b", Spec("bob", (Rule("orders"),)))
+    world.run()
+    world.apply("b", Spec("bob", mistake="host"))
+    world.run()
+    assert world.stored_rules("b") == {Rule("orders").for_user("bob")}
 
 
 def test_an_invalid_user_can_replace_its_password(world):
