@@ -19,8 +19,8 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from strandline_cluster.bucket.flush import parse_annotation
-from strandline_cluster.model import ClusterState
+from strandline_cluster.bucket.flush import is_being_purged, parse_annotation
+from strandline_cluster.model import Cluster, ClusterState
 
 RETENTION_PAUSE_MS: Final = 24 * 3_600_000
 """After a restore or a wake, retention returns to normal after this time at the latest."""
@@ -112,3 +112,8 @@ def _parse(text: str) -> Suspension:
 def suspension_of(state: ClusterState | None) -> Suspension:
     """Return the suspension that a ClusterState records. Without a state or an annotation, the cluster is awake."""
     return _parse(state.suspension if state is not None else "")
+
+
+def must_wake_for_deletion(cluster: Cluster) -> bool:
+    """Return whether brokers must run despite `spec.suspended`, because only they can mark a deletion in the bucket."""
+    return is_being_purged(cluster) and bool(cluster.spec.get("tiering"))

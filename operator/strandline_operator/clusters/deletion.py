@@ -8,8 +8,8 @@ finalizer is released, and have a last job if the Cluster has a bucket for tiere
     Retain    stay for a Cluster of the same name     flush: upload the records that the bucket still lacks
     Delete    are purged by this module               mark the cluster as deleted in the bucket
 
-The mark keeps a new Cluster of the same name from restoring the deleted one. A suspended Cluster has no running brokers,
-and is not woken for either job. A foreground deletion stops the brokers early, so they are started again for the flush
+The mark keeps a new Cluster of the same name from restoring the deleted one. A suspended Cluster has flushed already, so
+it is woken only for the mark. A foreground deletion stops the brokers early, so they are started again for either job
 (see `foreground`).
 
 A deletion must not hang, so every wait has a time limit. The finalizer is released whatever the outcome, and an Event
@@ -52,7 +52,7 @@ from strandline_cluster.model import (
 from strandline_cluster.stores.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.stores.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.views.view import ClusterView
-from strandline_operator.clusters.foreground import RESTART_TIMEOUT_S, needs_restart_to_flush
+from strandline_operator.clusters.foreground import RESTART_TIMEOUT_S, needs_restart
 from strandline_operator.clusters.volumes import list_own_claims
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.brokers.suspension import describe_flush, is_flushed
@@ -63,7 +63,7 @@ from strandline_operator.monitoring.events import EventPoster
 
 logger = logging.getLogger(__name__)
 
-# The time limit for all steps of the policy Delete.
+# The time limit for all steps of the policy Delete, except for a restart of the brokers.
 DEADLINE_S: Final = 35.0
 # The time limit for the flush of the policy Retain.
 FLUSH_TIMEOUT_S: Final = 20.0
@@ -113,7 +113,7 @@ async def delete_cluster(
 ) -> None:
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server.
 
-    The outcome is reported only through Events. `operate` is called if the brokers must be started again to flush.
+    The outcome is reported only through Events. `operate` is called if the brokers must be started again.
     """
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
@@ -125,9 +125,9 @@ async def delete_cluster(
     is_stopped = suspension_of(state).is_stopped
 
     if cluster["spec"].get("deletionPolicy", "Retain") == "Delete":
-        await _apply_delete_policy(
-            client, store, cluster, cluster_events, has_bucket=has_bucket, is_stopped=is_stopped
-        )
+        if has_bucket and await _needs_restart_to_mark(client, cluster, state):
+            await _restart_to_mark(store, cluster_events, operate)
+        await _apply_delete_policy(client, store, cluster, cluster_events, has_bucket=has_bucket)
         return
 
     if has_bucket and is_stopped:
@@ -155,6 +155,31 @@ async def _report_retained(client: KubernetesClient, events: _ClusterEvents, *, 
     events.inform("Retained", message)
 
 
+async def _needs_restart_to_mark(
+    client: KubernetesClient, cluster: Object, state: ClusterState | None
+) -> bool:
+    """Return whether the brokers are stopped, and may be started for the deletion mark."""
+    if state is None or state.recovery.is_frozen or state.recovery.is_held:
+        return False  # The deletion may come from a backup, or an earlier operator has purged the state.
+    # This includes an unfinished wake, which needs the daemon too.
+    is_suspended = suspension_of(state).brokers > 0
+    if not await needs_restart(client, cluster, is_suspended=is_suspended):
+        return False
+    return not await _is_namespace_deleted(client, cluster["metadata"]["namespace"])
+
+
+async def _restart_to_mark(store: ClusterStore, events: _ClusterEvents, operate: Operate) -> None:
+    """Run the brokers until the bucket has the deletion mark, unless they write it while they stop."""
+    if await wait_for_deletion_mark(store, events.name, events.uid):
+        return
+    message = (
+        "the brokers are stopped, so they start once more to mark the cluster as deleted in the bucket; "
+        f"the deletion continues within {RESTART_TIMEOUT_S:.0f} s"
+    )
+    events.inform("RestartingToMark", message)
+    await operate(lambda: wait_for_deletion_mark(store, events.name, events.uid, RESTART_TIMEOUT_S))
+
+
 async def _apply_delete_policy(
     client: KubernetesClient,
     store: ClusterStore,
@@ -162,7 +187,6 @@ async def _apply_delete_policy(
     events: _ClusterEvents,
     *,
     has_bucket: bool,
-    is_stopped: bool,
 ) -> None:
     """Remove the Cluster's volumes and state within `DEADLINE_S`, and post the result."""
     metadata = cluster["metadata"]
@@ -176,12 +200,8 @@ async def _apply_delete_policy(
                 )
                 events.warn("Retained", message)
                 return
-            if has_bucket and is_stopped:
-                _warn_of_missing_mark(events, "while it was suspended")
-            elif has_bucket:
-                is_marked = await wait_for_deletion_mark(store, name, uid)
-                if not is_marked:
-                    _warn_of_missing_mark(events, f"within {MARK_TIMEOUT_S:.0f} s")
+            if has_bucket and not await wait_for_deletion_mark(store, name, uid):
+                _warn_of_missing_mark(events)
             await _purge(client, namespace, name, uid)
     except TimeoutError:
         message = (
@@ -202,9 +222,9 @@ def _describe_erasure(*, has_bucket: bool) -> str:
     )
 
 
-def _warn_of_missing_mark(events: _ClusterEvents, when: str) -> None:
+def _warn_of_missing_mark(events: _ClusterEvents) -> None:
     message = (
-        f"no broker marked the cluster as deleted in the bucket {when}, so a new "
+        "no broker marked the cluster as deleted in the bucket in time, so a new "
         "Cluster of this name with bootstrap.fromBucket may restore it"
     )
     events.warn("DeletionNotMarked", message)
@@ -217,7 +237,7 @@ async def _flush(
     namespace, name = cluster["metadata"]["namespace"], cluster["metadata"]["name"]
     result = await flush_before_deletion(store, name)
     is_incomplete = result.warning
-    is_interrupted = is_incomplete and await needs_restart_to_flush(client, cluster)
+    is_interrupted = is_incomplete and await needs_restart(client, cluster)
     # Kubernetes creates no pods in a namespace that is being deleted.
     if is_interrupted and not await _is_namespace_deleted(client, namespace):
         message = (
@@ -319,10 +339,12 @@ async def flush_before_deletion(
     return Notice(CLUSTER, name, "FlushIncomplete", message[:_MAX_EVENT_LENGTH], warning=True)
 
 
-async def wait_for_deletion_mark(store: ClusterStore, name: str, uid: str) -> bool:
-    """Return whether a broker confirms within `MARK_TIMEOUT_S` that the bucket has this Cluster's deletion mark."""
+async def wait_for_deletion_mark(
+    store: ClusterStore, name: str, uid: str, timeout_s: float = MARK_TIMEOUT_S
+) -> bool:
+    """Return whether a broker confirms within `timeout_s` that the bucket has this Cluster's deletion mark."""
     with contextlib.suppress(TimeoutError, NotFound):
-        async with asyncio.timeout(MARK_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             while True:
                 with contextlib.suppress(Unavailable):
                     state = ObjectMeta.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))

@@ -9,7 +9,7 @@ depends on how the Cluster was deleted:
   the Cluster has.
 
 If a flush fails, `deletion` asks this module whether the second case applies, and then starts the brokers once more
-(docs/design/restore.md#flush).
+(docs/design/restore.md#flush). It does the same for the deletion mark of the policy Delete.
 
 A StatefulSet that the Cluster does not own would avoid the restart. But its brokers would outlive a Cluster whose
 finalizer was removed by hand.
@@ -27,11 +27,11 @@ from strandline_operator.controller.world import is_paused
 from strandline_operator.kubernetes.client import KubernetesClient
 
 RESTART_TIMEOUT_S: Final = 300.0
-"""The time for the old pods to stop, for new pods to start, and for the flush."""
+"""The time for the old pods to stop, for new pods to start, and for the flush or the deletion mark."""
 
 
-async def needs_restart_to_flush(client: KubernetesClient, cluster: Object) -> bool:
-    """Return whether a deleted Cluster had brokers, and its deletion has stopped them.
+async def needs_restart(client: KubernetesClient, cluster: Object, *, is_suspended: bool = False) -> bool:
+    """Return whether a deleted Cluster had brokers, and its deletion or a suspension has stopped them.
 
     Brokers' Leases have no owner, so a Lease proves that a broker has run. The result is False if the objects cannot be
     read.
@@ -43,7 +43,8 @@ async def needs_restart_to_flush(client: KubernetesClient, cluster: Object) -> b
     with contextlib.suppress(ApiRejection, StoreError):
         leases, _ = await client.list(LEASE, meta.namespace, labels)
         stateful_sets, _ = await client.list("StatefulSet", meta.namespace, labels)
-        return bool(leases) and not any(_has_survived(obj, meta) for obj in stateful_sets)
+        is_stopped = is_suspended or not any(_has_survived(obj, meta) for obj in stateful_sets)
+        return bool(leases) and is_stopped
     return False
 
 

@@ -38,6 +38,7 @@ from typing import Any, Final
 
 from strandline_cluster.access.user_credentials import credentials_secret_name
 from strandline_cluster.lifecycle.recovery import recovery_of
+from strandline_cluster.lifecycle.suspension import must_wake_for_deletion
 from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
@@ -736,7 +737,7 @@ def _with_size(
     # Existing pods count too, so that the number of brokers survives a deletion of the StatefulSet.
     current_size = max(set_replicas, pod_count)
     # A Cluster that is created suspended starts no broker before the controller has recorded the suspension.
-    stays_empty = cluster.suspended and not current_size
+    stays_empty = cluster.suspended and not current_size and not must_wake_for_deletion(cluster)
     replicas = 0 if stays_empty else broker_count(state, cluster.replicas, current_size, leases)
     if not replicas:
         # Suspended brokers have no pods, but they keep their permissions and Services.

@@ -164,7 +164,7 @@ class Application:
         """Run one Cluster's daemon until `stopped()` returns.
 
         The daemon normally creates no objects for a Cluster that is being deleted. `is_deleted` overrides that, for a
-        deletion that must start the brokers once more so that they can upload their newest records (see `foreground`).
+        deletion that must start the brokers once more so that they can write to the bucket (see `foreground`).
         """
         ended = asyncio.Event()
         self._daemon_ended[namespace, name] = ended

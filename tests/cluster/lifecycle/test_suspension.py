@@ -8,6 +8,8 @@ import pytest
 from tests.harness.brokers.in_process import eventually, now, until
 from tests.harness.brokers.trio import patch_spec, states
 from tests.harness.group.group_requests import coordinator
+from tests.harness.operator.clusters.suspending import delete_with_policy
+from tests.harness.operator.kubernetes.fake_api import FakeApi
 from tests.harness.points.cluster import SMALL_SEGMENTS, source
 from tests.harness.share.share_client import Ack, ShareMember, ack_errors, configure_group, delivered
 from tests.harness.txn.cluster import FIRST, SECOND, leader_of, read_committed
@@ -19,6 +21,7 @@ from strandline_cluster.lifecycle.suspension import suspension_of
 from strandline_cluster.model import CLUSTER, NO_LEADER
 from strandline_operator.clusters.deletion import delete_cluster
 from strandline_operator.controller.brokers import suspension
+from strandline_operator.kubernetes.client import KubernetesClient
 
 ALERTS = (Path(__file__).resolve().parents[3] / "charts/strandline/files/alerts.yaml").read_text()
 MINUTE_MS = 60_000
@@ -116,6 +119,37 @@ class Events(list):
 class NoNamespaces:
     async def list(self, *arguments, **keywords):
         return [], ""
+
+
+@pytest.mark.parametrize(("broker_count", "warnings"), [(3, []), (0, ["DeletionNotMarked"])])
+def test_the_policy_delete_wakes_the_brokers_to_mark_the_bucket(tmp_path, broker_count, warnings):
+    async def test():
+        async with source(tmp_path) as cluster:
+            await cluster.create("t")
+            await cluster.write("t", FIRST)
+            await suspend(cluster)
+            await cluster.three.made.stop_controller()
+            obj, events, api = await delete_with_policy(cluster.store, "test", "Delete"), Events(), FakeApi()
+            obj["metadata"]["namespace"] = "shop"
+            child = {
+                "metadata": {
+                    "name": "test",
+                    "labels": {"strandline.io/cluster": "test"},
+                    "creationTimestamp": "",
+                }
+            }
+            await api.put("/apis/coordination.k8s.io/v1/namespaces/shop/leases/test", child)
+            await api.put("/apis/apps/v1/namespaces/shop/statefulsets/test", child)
+
+            async def operate(stopped):
+                await cluster.three.made.start_controller()
+                await until(lambda: not suspension_of(view(cluster).state).is_stopped)
+                await asyncio.gather(stopped(), *map(cluster.three.start, range(broker_count)))
+
+            await delete_cluster(KubernetesClient(api), cluster.store, obj, events, operate)
+            assert events == ["RestartingToMark", *warnings, "Erased"]
+
+    run_on_virtual_time(test())
 
 
 async def test_the_flush_of_a_suspension_also_serves_a_deletion_and_a_restore(tmp_path):

@@ -30,8 +30,8 @@ from strandline_cluster.bucket.flush import (
     request_of,
     to_annotation,
 )
-from strandline_cluster.lifecycle.suspension import Suspension, SuspensionPhase
-from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, ClusterState
+from strandline_cluster.lifecycle.suspension import Suspension, SuspensionPhase, must_wake_for_deletion
+from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, Cluster, ClusterState
 from strandline_cluster.reports.reasons import Effect, Reason
 from strandline_cluster.reports.wording import name_brokers
 from strandline_cluster.stores.json_patch import pointer
@@ -108,9 +108,12 @@ def restrict(world: World) -> World:
 def decide_suspension(world: World) -> SuspensionOutcome:
     """Take the next step of a suspension or a wake. `world` comes from `restrict`."""
     cluster, state, old = world.cluster, world.state, world.suspension
-    if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
+    if cluster is None or state is None:
         return SuspensionOutcome()
-    new = _advance(world, cluster.suspended, is_cluster_paused=is_paused(cluster.meta))
+    is_deleted = cluster.meta.deletion_timestamp is not None
+    if is_deleted and not must_wake_for_deletion(cluster):
+        return SuspensionOutcome()
+    new = _advance(world, _is_wanted(cluster), is_cluster_paused=is_paused(cluster.meta))
     is_timed = new.phase not in (SuspensionPhase.AWAKE, SuspensionPhase.SUSPENDED)
     outcome = SuspensionOutcome(wake_at_ms=world.now_ms + _POLL_INTERVAL_MS if is_timed else None)
     if new != old:
@@ -122,8 +125,12 @@ def decide_suspension(world: World) -> SuspensionOutcome:
     return outcome
 
 
+def _is_wanted(cluster: Cluster) -> bool:
+    return cluster.suspended and not must_wake_for_deletion(cluster)
+
+
 def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspension:
-    """Return the next state. `is_wanted` is the Cluster's `spec.suspended`.
+    """Return the next state. `is_wanted` is whether the Cluster should be suspended.
 
     If `is_cluster_paused`, no broker may be stopped or started.
     """
@@ -329,7 +336,7 @@ def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]
     assert world.cluster is not None
     suspension = world.suspension
     if suspension.phase == SuspensionPhase.SUSPENDED and (
-        world.cluster.suspended or is_paused(world.cluster.meta)
+        _is_wanted(world.cluster) or is_paused(world.cluster.meta)
     ):
         message = "the brokers are stopped; set spec.suspended to false to wake them"
         if world.cluster.spec.get("tiering") and world.leases:
@@ -337,7 +344,7 @@ def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]
         return _instead_of_expected(Problem(Reason.SUSPENDED, message), problems)
     if suspension.phase == SuspensionPhase.STOPPING:
         return _instead_of_expected(Problem(Reason.SUSPENDING, "waiting for the brokers to stop"), problems)
-    if world.cluster.suspended and not is_paused(world.cluster.meta):
+    if _is_wanted(world.cluster) and not is_paused(world.cluster.meta):
         message = "the brokers stop after a flush to the bucket; status.flush shows its progress"
         return [
             Problem(Reason.SUSPENDING, message, Effect.DEGRADED if world.live else Effect.WAITING),

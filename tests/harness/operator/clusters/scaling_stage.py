@@ -86,7 +86,7 @@ class Stage:
     def now_ms(self) -> int:
         return 1_700_000_000_000 + round(self.loop.time() * 1000)
 
-    def start_operator(self) -> None:
+    def start_operator(self, *, serves_deleted: bool = False) -> None:
         """Start a process with all tasks that an operator runs for one Cluster."""
         number = len(self.operators)
         process = Process(self.loop, f"operator-{number}")
@@ -109,6 +109,7 @@ class Stage:
             notify=self.notices.append,
             rng=rng,
             now_ms=self.now_ms,
+            serves_deleted=serves_deleted,
         )
         for work in (controller.run, resources.run, resources.pods.run):
             process.spawn(work())

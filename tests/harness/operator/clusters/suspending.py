@@ -27,3 +27,13 @@ async def suspend(stage):
 
 async def wake(stage):
     await patch_spec(stage.store, CLUSTER, "demo", "suspended", False)
+
+
+async def delete_with_policy(store, name, policy):
+    """Delete a Cluster that a finalizer keeps, and return the object."""
+    await patch_spec(store, CLUSTER, name, "deletionPolicy", policy)
+    uid = (await store.get(CLUSTER, name))["metadata"]["uid"]
+    finalizer = {"op": "add", "path": "/metadata/finalizers", "value": ["strandline.io/cluster"]}
+    await store.patch_if(CLUSTER, name, uid=uid, tests=[], operations=[finalizer])
+    await store.delete_if(CLUSTER, name, uid=uid)
+    return await store.get(CLUSTER, name)

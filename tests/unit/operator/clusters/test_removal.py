@@ -8,7 +8,7 @@ import pytest
 from tests.harness.operator.kubernetes.fake_api import FakeApi
 from tests.virtual.virtual_run import run_with_virtual_threads
 
-from strandline_cluster.model import API_VERSION, CLUSTER, new_object
+from strandline_cluster.model import API_VERSION, CLUSTER, CLUSTER_STATE, ClusterState, new_object
 from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_operator.clusters import deletion
 from strandline_operator.controller.actions import Notice
@@ -24,14 +24,21 @@ RESTARTED = ["RestartingToFlush", "Flushed", "Retained"]
 NOT_RESTARTED = ["FlushIncomplete", "Retained"]
 
 
-def events_of_deletion(monkeypatch, stateful_set, *, has_run=True, annotations=None, namespace=None):
-    """Delete a Cluster whose flush completes only while its daemon runs."""
-    is_operated = False
+def events_of_deletion(
+    monkeypatch, stateful_set, *, has_run=True, annotations=None, namespace=None, policy="Retain"
+):
+    """Delete a Cluster whose flush or deletion mark completes only while its daemon runs."""
+    is_operated = is_marked = False
 
     async def flush(_store, name, *_limits):
         return Notice(
             CLUSTER, name, "Flushed" if is_operated else "FlushIncomplete", "", warning=not is_operated
         )
+
+    async def mark(*_arguments):
+        nonlocal is_marked
+        is_marked |= is_operated
+        return is_marked
 
     async def operate(stopped):
         nonlocal is_operated
@@ -51,12 +58,15 @@ def events_of_deletion(monkeypatch, stateful_set, *, has_run=True, annotations=N
         await api.put("/api/v1/namespaces/shop", {"metadata": {"name": "shop", **(namespace or {})}})
         metadata = {"name": "demo", "namespace": "shop", "uid": "c1", "deletionTimestamp": DELETED}
         cluster = {"metadata": metadata | {"annotations": annotations}, "spec": {"tiering": {"bucket": "b"}}}
+        cluster["spec"]["deletionPolicy"] = policy
+        await store.create(CLUSTER_STATE, ClusterState(cluster="demo").to_object())
         client = KubernetesClient(api)
         poster = EventPoster(client, lambda: datetime(2026, 1, 2, tzinfo=UTC))
         await deletion.delete_cluster(client, store, cluster, poster, operate)
         await store.close()
         return [poster._queue.get_nowait().notice.reason for _ in range(poster._queue.qsize())]
 
+    monkeypatch.setattr(deletion, "wait_for_deletion_mark", mark)
     monkeypatch.setattr(deletion, "flush_before_deletion", flush)
     return run_with_virtual_threads(asyncio.wait_for(scenario(), 10))
 
@@ -80,6 +90,20 @@ def test_no_broker_starts_for_a_cluster_that_never_ran_or_is_paused(monkeypatch)
     assert (
         events_of_deletion(monkeypatch, None, annotations={"strandline.io/paused": "true"}) == NOT_RESTARTED
     )
+
+
+@pytest.mark.parametrize(
+    ("stateful_set", "namespace", "expected"),
+    [
+        (None, None, "RestartingToMark"),
+        ({"creationTimestamp": BEFORE}, None, "DeletionNotMarked"),
+        (None, {"deletionTimestamp": DELETED}, "DeletionNotMarked"),
+    ],
+    ids=["foreground", "background", "deleted namespace"],
+)
+def test_brokers_start_again_for_the_deletion_mark(monkeypatch, stateful_set, namespace, expected):
+    events = events_of_deletion(monkeypatch, stateful_set, namespace=namespace, policy="Delete")
+    assert events == [expected, "Erased"]
 
 
 def test_no_broker_starts_in_a_deleted_namespace(monkeypatch):

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.harness.brokers.trio import patch_spec
 from tests.harness.operator.clusters.scaling_stage import PODS, STATEFUL_SET, Stage, staged
-from tests.harness.operator.clusters.suspending import conditions, suspend, until, wake
+from tests.harness.operator.clusters.suspending import conditions, delete_with_policy, suspend, until, wake
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of
 from tests.virtual.loop import VirtualLoop
 from tests.virtual.virtual_run import run_with_processes
@@ -58,6 +58,20 @@ def test_settings_are_stored_at_once_and_a_new_topic_waits_for_the_wake():
         await until(lambda: conditions(stage, TOPIC, "late") == ("Ready", ["Ready"]))
 
     staged(scenario)
+
+
+@pytest.mark.parametrize(("policy", "pod_count"), [("Delete", 5), ("Retain", 0)])
+def test_only_the_policy_delete_starts_the_pods_of_a_deleted_cluster(policy, pod_count):
+    async def scenario(stage: Stage):
+        await suspend(stage)
+        stage.operators[0].kill()
+        await patch_spec(stage.store, CLUSTER, "demo", "tiering", {"bucket": "b"})
+        await delete_with_policy(stage.store, "demo", policy)
+        stage.start_operator(serves_deleted=True)
+        await asyncio.sleep(30)
+        return len(stage.pods())
+
+    assert staged(scenario) == pod_count
 
 
 def start_slowly(stage, *, first_s, interval_s):
