@@ -262,6 +262,16 @@ class Fetchers:
             self._stopping.add(task)
             task.add_done_callback(self._stopping.discard)
 
+    def set_moving(self, partition: Partition, *, is_moving: bool) -> None:
+        """Set whether a reassignment is about to drop replicas of a followed partition.
+
+        Each Fetch then reports where the local log starts, so that the leader knows which records stay on a volume.
+        """
+        key = (partition.topic_id, partition.index)
+        leader_id = self._leader_of.get(key)
+        if leader_id is not None:
+            self._fetchers[leader_id].set_moving(key, is_moving=is_moving)
+
     def request_seal(self, partition: Partition, offset: int) -> None:
         """Request that the partition's leader close the segment that contains `offset`, so that it can be uploaded.
 
@@ -394,9 +404,9 @@ class LeaderFetcher:
         # Partitions whose last row was not applied completely. Within a session, the leader does not send the same offsets
         # twice. To get them again, the next request either removes the partition from the session or opens a new session.
         self._unapplied: dict[FetchKey, None] = {}
-        # Partitions with guarded ranges, which are offsets that the bucket has lost. Their leader is looking for a
-        # replica that still has those records, so each request reports where the local log starts.
-        self._guarded: dict[FetchKey, None] = {}
+        # Partitions that move, or that have guarded ranges, which are offsets that the bucket has lost. Their leader must
+        # know which replicas have the old records, so each request reports where the local log starts.
+        self._reporting_start: dict[FetchKey, None] = {}
         # The seal requests for the next Fetch. See `Fetchers.request_seal`.
         self._seals: dict[FetchKey, int] = {}
         # The check requests for the next Fetch. See `Fetchers.request_check`.
@@ -453,6 +463,12 @@ class LeaderFetcher:
         self._slow.discard(key)
         self._dropped[key] = None
         self._wake()
+
+    def set_moving(self, key: FetchKey, *, is_moving: bool) -> None:
+        """See `Fetchers.set_moving`."""
+        self._followed[key].is_moving = is_moving
+        if is_moving:
+            self._reporting_start[key] = None
 
     def request_seal(self, key: FetchKey, offset: int) -> None:
         """See `Fetchers.request_seal`."""
@@ -522,18 +538,18 @@ class LeaderFetcher:
             self._woken.set_result(None)
 
     def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
-        """Return (topic id, index, first local offset) for each partition in `_guarded` that still has guarded ranges.
+        """Return (topic id, index, first local offset) for each partition whose leader still needs that offset.
 
-        The other partitions are removed from `_guarded`.
+        The other partitions are removed from `_reporting_start`.
         """
         local_starts = []
-        for key in list(self._guarded):
+        for key in list(self._reporting_start):
             followed = self._followed.get(key)
             tier = followed.partition.tier if followed is not None else None
-            if followed is not None and tier is not None and tier.guard.ranges:
+            if followed is not None and tier is not None and (followed.is_moving or tier.guard.ranges):
                 local_starts.append((*key, followed.partition.log.start_offset))
             else:
-                del self._guarded[key]
+                del self._reporting_start[key]
         return local_starts
 
     def _take_seals(self) -> list[tuple[bytes, int, int]]:
@@ -586,7 +602,7 @@ class LeaderFetcher:
             session_epoch=session_fields.session_epoch,
             topics=session_fields.topics,
             forgotten=session_fields.forgotten,
-            local_starts=self._take_local_starts() if self._guarded else (),
+            local_starts=self._take_local_starts() if self._reporting_start else (),
             seals=self._take_seals() if self._seals or self._checks else (),
             accepts_compression=accepts_compression,
         )
@@ -895,8 +911,8 @@ class LeaderFetcher:
         # Date the reported ages from the request, so that a delayed response cannot make records look younger.
         elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
         followed.partition.start_tiering().learn(update, self._clock.now_ms() - elapsed_ms)
-        if update.guard.ranges:
-            self._guarded[followed.key] = None
+        if followed.is_moving or update.guard.ranges:
+            self._reporting_start[followed.key] = None
 
     def _restart_at_first_batch(self, followed: _Followed, row: FetchedPartition) -> bool:
         """Move an empty log back to the start of the first fetched batch, if that batch begins before the log.
@@ -1034,6 +1050,7 @@ class _Followed:
         "awaits_room",
         "delayed_until",
         "epoch",
+        "is_moving",
         "key",
         "leader_log_start",
         "min_fetch_offset",
@@ -1052,6 +1069,8 @@ class _Followed:
         """The loop time at which the current delay ends. It is infinite if only an event ends the delay."""
         self.awaits_room = False
         """Whether the current delay is a wait for room on the volume."""
+        self.is_moving = False
+        """See `Fetchers.set_moving`."""
         self.requested = False
         """Whether the partition was requested in this epoch. Responses for it are ignored until then."""
         self.leader_log_start = 0

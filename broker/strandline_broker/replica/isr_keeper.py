@@ -43,6 +43,7 @@ from strandline_cluster.network.backoff import Backoff
 from strandline_cluster.partitions.demotions import with_demotion
 from strandline_cluster.partitions.transitions import (
     depose,
+    effective_min_isr,
     grow_isr,
     hand_over,
     recovered,
@@ -399,7 +400,7 @@ class IsrKeeper:
         disconnected = () if state.leader in stale else stale
         grown = state
         for follower in leadership.offer_joins(live, high_watermark, now):
-            if _must_await_repair(partition, state, follower.broker_id):
+            if not _admit_to_isr(partition, state, follower.broker_id, min_isr):
                 continue
             grown = grow_isr(
                 grown,
@@ -526,17 +527,22 @@ def _requested_change(partition: Partition, leadership: Leadership, live: Live) 
     return state
 
 
-def _must_await_repair(partition: Partition, state: PartitionState, broker_id: int) -> bool:
-    """Return whether a replica that a reassignment adds must stay out of the ISR for now.
+def _admit_to_isr(partition: Partition, state: PartitionState, broker_id: int, min_isr: int) -> bool:
+    """Return whether the tier lets a follower that has caught up join the ISR. This may request a check of objects.
 
-    If the bucket has lost some records, the current replicas keep their local copies until the bucket is repaired. The new
-    replica may lack those records. Once it joined, the reassignment would finish and delete the old replicas, and with
-    them possibly the last copies.
+    A replica that a reassignment adds lacks the older records. Once it joined, the reassignment would finish and delete the
+    old replicas, and with them possibly the last good copies. It therefore waits for the repair of records that the bucket
+    has lost. It also waits for the last check of their objects, unless producers need it in the ISR.
     """
-    if partition.tier is None or not state.removing or broker_id not in state.adding:
-        return False
+    tier = partition.tier
+    if tier is None or not state.removing or broker_id not in state.adding:
+        return True
     followers = (member for member in state.isr_ids if member != state.leader)
-    return partition.tier.lacks_guarded_records(broker_id, followers)
+    if tier.lacks_guarded_records(broker_id, followers):
+        return False
+    if tier.admit_added_replica is None or len(state.isr) < effective_min_isr(min_isr, state):
+        return True
+    return tier.admit_added_replica(state, broker_id)
 
 
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:

@@ -824,6 +824,7 @@ class ReplicaManager:
             partition.note_outside_isr()
             partition.wake_consumers()  # they must return to the leader
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
+        self._fetchers.set_moving(partition, is_moving=bool(state.removing))
 
     def _log_idle_once(self, key: PartitionId, partition: Partition, reason: str) -> None:
         replica = self._replicas[key]

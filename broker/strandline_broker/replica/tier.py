@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.probe import TierProbe
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.fetch_tags import DeletionGuard, TierStart
+    from strandline_cluster.model import PartitionState
 
 
 class Renewal(NamedTuple):
@@ -56,6 +57,7 @@ class PartitionTier:
         "_moved",
         "_probe",
         "_seal_offset",
+        "admit_added_replica",
         "follower_starts",
         "frozen_at",
         "lost_until",
@@ -101,12 +103,14 @@ class PartitionTier:
         """
         self.on_new_replica: Callable[[], bool] | None = None
         """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
+        self.admit_added_replica: Callable[[PartitionState, int], bool] | None = None
+        """While leading: `MoveCheck.admit`, which returns whether a broker that a move adds may join the ISR."""
         self.removal_limit: Callable[[], int] | None = None
         """While leading: returns the offset from which uploads still need the tombstones and markers."""
         self.renewal: Renewal | None = None
         """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
         self.follower_starts: dict[int, int] = {}
-        """While leading: the local start of each follower that has reported it because a range is guarded."""
+        """While leading: the local start of each follower that has reported it, because of a guarded range or a move."""
         self.successor: int | None = None
         """While leading: a follower that should lead, because it has records that the bucket and this leader lack."""
 
@@ -162,6 +166,7 @@ class PartitionTier:
         self.on_log_start_requested = None
         self.start = None
         self.on_new_replica = None
+        self.admit_added_replica = None
         self.removal_limit = None
         self.renewal = None
         self.follower_starts = {}
@@ -334,7 +339,7 @@ class PartitionTier:
         return wanted if wanted > unchecked_from else 0
 
     def request_check(self, offset: int) -> None:
-        """On the leader, check the objects up to the uploaded record at `offset`, which a follower wants to offload."""
+        """On the leader, check the objects up to the uploaded record at `offset`, which a replica is about to drop."""
         if offset < self.tiered_through:
             self._bounds.wanted_check = max(self._bounds.wanted_check, offset + 1)
 
@@ -355,6 +360,11 @@ class PartitionTier:
         if not ranges:
             self.follower_starts.clear()
         self._set_guard(self.guard._replace(ranges=ranges))
+
+    def forget_unneeded_starts(self) -> None:
+        """On the leader, forget the followers' local starts after a move, unless a guarded range keeps them current."""
+        if not self.guard.ranges:
+            self.follower_starts.clear()
 
     def _set_guard(self, guard: DeletionGuard) -> None:
         if guard != self.guard:

@@ -28,6 +28,7 @@ The archiver delegates to these parts. They own their state, and have no referen
 | `EffectRetries` | decides when a failed effect may be retried |
 | `Aligner` | makes a new leader's log agree with the bucket, if necessary by replacing the log in a *reset* |
 | `ReplicaStart` | computes where new replicas start |
+| `MoveCheck` | has objects checked before a reassignment drops the last local copy of their records |
 | `ForeignManifests` | protects the records from a manifest that another copy of the cluster has written |
 """
 
@@ -54,6 +55,7 @@ from strandline_broker.tiering.foreign_manifests import ForeignManifests
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_broker.tiering.merging.merger import BucketMerger
 from strandline_broker.tiering.merging.salvage import Salvage
+from strandline_broker.tiering.move_check import MoveCheck
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.replica_start import ReplicaStart
 from strandline_broker.tiering.scrub import BucketScrub
@@ -229,6 +231,7 @@ class Archiver:
             distrusts_epochs=distrusts_epochs,
         )
         self._replica_start = ReplicaStart(partition, uploader.executor, clock)
+        self._move_check = MoveCheck(partition, clock, self._scrub.list_soon)
         self.aligner = Aligner(
             partition,
             keys,
@@ -300,6 +303,7 @@ class Archiver:
         )
         self.tier.on_log_start_requested = self._raise_log_start
         self.tier.on_new_replica = self._ensure_start_offset
+        self.tier.admit_added_replica = self._move_check.admit
         self.tier.removal_limit = self._removal_limit
         self.tier.require_checks()
         # This broker may have led the previous epoch too.
@@ -328,6 +332,7 @@ class Archiver:
             self._foreign.serve_offloaded_if_blocked(self.state)
             if self._foreign.begin_replacement(self.state):
                 self.spawn(self._replace_manifest())
+        self._move_check.poll()
         self._scrub.poll()
         self.repair.poll()
         self._merger.poll()

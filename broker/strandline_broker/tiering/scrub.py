@@ -6,7 +6,7 @@ records, so the leader looks for damage early, and once more before the local co
 | check | when | what it reads |
 |---|---|---|
 | listing | at each scrub and flush, and while objects seem or are missing | the keys, the manifest and its pages |
-| last check | before local retention deletes records | their objects, or only the footers if the store checked them |
+| last check | before replicas drop their local copies | their objects, or only the footers if the store checked them |
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
 
 A *guarded range* has offsets that every replica keeps on its volume because its objects are unusable. A *successor* is a

@@ -39,7 +39,8 @@ MAX_LOCAL_STARTS: Final = 10_000
 LocalStart = tuple[bytes, int, int]
 """(topic id, partition, first offset on the follower's volume).
 
-A follower sends it while its leader reports lost objects (`DeletionGuard.ranges`), to show which records it still has.
+A follower sends it to show which records it has, during a move and while its leader reports lost objects
+(`DeletionGuard.ranges`).
 """
 SealRequest = tuple[bytes, int, int]
 """(topic id, partition, offset). A follower wants to delete its copy of the segment with that offset.

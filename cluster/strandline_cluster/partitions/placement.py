@@ -469,6 +469,7 @@ def with_factor(
     topic_leaders: Counter[int] | None = None,
     known: Iterable[BrokerIdentity] = (),
     emptied: Collection[int] = (),
+    leader: int | None = None,
 ) -> tuple[int, ...]:
     """Return a partition's replicas for a new replication factor, with the preferred leader first.
 
@@ -482,6 +483,9 @@ def with_factor(
     the fullest brokers. No removal takes the partition below `Domains.required_racks`, so an out-of-sync replica stays if
     its rack is needed. `known` has the last racks and nodes of further brokers, and the `emptied` brokers do not remain.
 
+    The current `leader` is kept even before the preferred one, because it checks the objects of all records that it lacks.
+    Another replica may rely on unchecked objects (docs/design/tiering.md#damage-and-repair).
+
     Raises NotEnoughBrokers, and ValueError for a factor below one.
     """
     if factor < 1:
@@ -494,7 +498,7 @@ def with_factor(
     remaining = (broker.broker_id for broker in located if broker.broker_id not in emptied)
     required_racks = domains.required_racks(replicas, factor, remaining)
     eligible = {broker.broker_id for broker in brokers}
-    return _with_fewer_replicas(replicas, factor, eligible, domains, required_racks, in_sync, load)
+    return _with_fewer_replicas(replicas, factor, eligible, domains, required_racks, in_sync, load, leader)
 
 
 def _with_more_replicas(
@@ -543,6 +547,7 @@ def _with_fewer_replicas(
     required_racks: int,
     in_sync: Collection[int],
     load: Load,
+    leader: int | None,
 ) -> tuple[int, ...]:
     result = list(replicas)
     while len(result) > factor:
@@ -558,6 +563,7 @@ def _with_fewer_replicas(
             key=lambda broker_id: (
                 broker_id not in in_sync,
                 broker_id not in eligible,
+                broker_id != leader,
                 broker_id != preferred,
                 sharing(broker_id),
                 load.replicas[broker_id],

@@ -6,13 +6,13 @@ from collections import Counter
 import pytest
 from tests.harness.brokers.damage import files, flip_in, losses
 from tests.harness.brokers.in_process import until
-from tests.harness.brokers.trio import TOPIC, ask, states, trio
+from tests.harness.brokers.trio import TOPIC, ask, patch_spec, states, trio
 from tests.harness.tiered.tiered_trio import CONFIG, read_all, texts, tier, write
 from tests.virtual.faulty_store import Fault, FaultyStore, Kind
 from tests.virtual.memory_store import MemoryStore
 
 from strandline_broker.log.housekeeping.retention import delete_oldest
-from strandline_broker.tiering.scrub import RETRY_S
+from strandline_broker.tiering.scrub import FRESH_S, RETRY_S
 from strandline_broker.wire.apis import ApiKey
 
 COUNT = 30
@@ -135,6 +135,99 @@ async def test_a_move_keeps_the_records_of_a_lost_object(tmp_path, found):
         await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
         await until(lambda: not tier(three, first).guard.ranges)
         assert await read_all(three, three.brokers[first]) == texts(0, COUNT)
+
+
+async def uploaded(three, replica_count):
+    replicas = await filled(three, replica_count)
+    await until(lambda: all(tier(three, n).tiered_through >= COUNT - 5 for n in replicas))
+    await asyncio.sleep(FRESH_S)
+    return replicas
+
+
+def segment_keys(bucket):
+    return sorted(key for key in bucket.objects if key.endswith(".seg"))
+
+
+def flip_in_object(bucket):
+    key = segment_keys(bucket)[1]
+    data = bytearray(bucket.objects[key])
+    data[200] ^= 4
+    bucket.objects[key] = bytes(data)
+
+
+async def move(three, target):
+    """Reassign the partition, and return the virtual seconds until the old replicas are deleted."""
+    loop, dropped = asyncio.get_running_loop(), set(states(three)[0].replicas) - set(target)
+    started_at = loop.time()
+    await reassign(three, target)
+    async with asyncio.timeout(120):
+        while any(three.made.disk(n).exists(f"{TOPIC}-0") for n in dropped):
+            await asyncio.sleep(0.05)
+    return loop.time() - started_at
+
+
+@pytest.mark.parametrize("holder", ["sole replica", "leader"])
+async def test_a_move_checks_the_objects_before_it_drops_the_last_local_copy(tmp_path, holder):
+    bucket = MemoryStore(checks_checksums=False)
+    async with trio(tmp_path, bucket=bucket) as three:
+        if holder == "sole replica":
+            (leader,) = await uploaded(three, 1)
+            target = [(leader + 1) % 3]
+        else:
+            leader, follower = await uploaded(three, 2)
+            added = 3 - leader - follower
+            await move(three, [leader, added])
+            target = [added, follower]
+        flip_in_object(bucket)
+        assert await move(three, target) < 5
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+
+
+@pytest.mark.parametrize("kept", [0, 1], ids=["leader", "follower"])
+async def test_a_move_checks_nothing_if_a_remaining_replica_has_the_records(tmp_path, kept):
+    store = FaultyStore(bucket := MemoryStore())
+    async with trio(tmp_path, bucket=store) as three:
+        replicas = await uploaded(three, 2)
+        store.plan = plan = UnreadableObject(segment_keys(bucket)[0])
+        assert await move(three, [replicas[kept], 3 - sum(replicas)]) < 1.5
+        assert plan.reads[plan.key] == 0
+
+
+async def test_a_move_outlasts_a_check_that_cannot_finish_but_still_finds_a_missing_object(tmp_path, caplog):
+    store = FaultyStore(bucket := MemoryStore())
+    async with trio(tmp_path, bucket=store) as three:
+        (old,) = await uploaded(three, 1)
+        store.plan = UnreadableObject(segment_keys(bucket)[0])
+        del bucket.objects[segment_keys(bucket)[2]]
+        assert await move(three, [(old + 1) % 3]) < 35
+        store.plan = None
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+        assert "records 0 to 24" in caplog.text
+
+
+async def test_a_lower_factor_keeps_the_leader_whose_objects_are_unchecked(tmp_path):
+    bucket = MemoryStore(checks_checksums=False)
+    async with trio(tmp_path, bucket=bucket) as three:
+        leader, follower = await uploaded(three, 2)
+        await move(three, [3 - leader - follower, leader])
+        flip_in_object(bucket)
+        await patch_spec(three.made.store, "Topic", TOPIC, "replicas", 1)
+        await until(lambda: len(states(three)[0].replicas) == 1)
+        await three.in_sync(1)
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+
+
+async def test_a_new_replica_that_leads_checks_the_objects_of_the_records_that_it_lacks(tmp_path):
+    """The other replicas can then be dropped at any time."""
+    bucket = MemoryStore(checks_checksums=False)
+    async with trio(tmp_path, bucket=bucket) as three:
+        leader, follower = await uploaded(three, 2)
+        added = 3 - leader - follower
+        flip_in_object(bucket)
+        await move(three, [added, follower])
+        await asyncio.sleep(10)
+        await move(three, [added])
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
 
 
 async def test_a_move_repairs_the_remaining_replica_before_it_drops_the_good_one(tmp_path):

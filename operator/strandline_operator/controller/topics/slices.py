@@ -175,6 +175,7 @@ def replicas_for_factor(
         topic_leaders=topic_leaders,
         known=world.located.values(),
         emptied=world.emptied,
+        leader=state.leader,
     )
 
 
