@@ -48,7 +48,7 @@ from strandline_broker.replica.remote import RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.aligner import Aligner
 from strandline_broker.tiering.archiver_tasks import ArchiverTasks
-from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
+from strandline_broker.tiering.compacted import RefreshSchedule, rewrite_start
 from strandline_broker.tiering.download import LeadershipEndedError
 from strandline_broker.tiering.effect_retries import EffectRetries, new_backoff
 from strandline_broker.tiering.foreign_manifests import ForeignManifests
@@ -203,6 +203,7 @@ class Archiver:
         self._wants_epoch = wants_epoch
         self._ownership = ownership
         self._protects_compacted = protects_compacted
+        self._refreshes = RefreshSchedule(keys, self.leader_epoch, clock.now_ms())
         # What `check_rewrite` saw when it last found that no rewrite was worthwhile.
         self._rewrite_inputs: tuple[int, ...] = ()
         # None normally. While the local log is being reset, the protocol must not see the old log, so this is a list in
@@ -390,10 +391,11 @@ class Archiver:
             return
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         sealed_bytes = log.size_bytes - log.active.size
-        inputs = (sealed_bytes, len(log.segments), draft.size, is_refresh_due(log, draft, now_ms))
+        is_refresh_due = self._refreshes.is_due(log.config.max_compaction_lag_ms, draft.copied_at_ms, now_ms)
+        inputs = (sealed_bytes, len(log.segments), draft.size, is_refresh_due)
         if inputs == self._rewrite_inputs:
             return
-        start = rewrite_start(log, draft, now_ms)
+        start = rewrite_start(log, draft, is_refresh_due=is_refresh_due)
         if start is None:
             self._rewrite_inputs = inputs
         else:

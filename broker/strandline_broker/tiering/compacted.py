@@ -6,7 +6,7 @@ are immutable, so the copy keeps those records and grows. The leader therefore o
 its log again from some offset on, and replaces the objects from that offset on. There are three reasons for a rewrite:
 
 - It frees at least as many bytes in the bucket as it uploads.
-- The topic sets `max.compaction.lag.ms`, so removed records must also leave the bucket in time. This is a *refresh*.
+- Removed records must leave the bucket within a week, or within `max.compaction.lag.ms`. This is a *refresh*.
 - The cleaner has joined so many small segments that the copy has far more objects than the log has segments.
 
 The archiver calls `rewrite_start` to decide. `Tiering` calls `expired_below` wherever retention depends on the local log.
@@ -14,6 +14,7 @@ The archiver calls `rewrite_start` to decide. `Tiering` calls `expired_below` wh
 
 from __future__ import annotations
 
+import zlib
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -26,10 +27,15 @@ from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_re
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
+    from strandline_tiered.formats.keys import PartitionKeys
     from strandline_tiered.formats.manifest import Manifest
 
 MIN_REFRESH_MS = 24 * 3_600_000
 """Minimum time between the rewrites that `max.compaction.lag.ms` causes. It limits their cost to one log per day."""
+DEFAULT_REFRESH_MS = 7 * 24 * 3_600_000
+"""How long removed records may stay in the bucket if the topic does not set `max.compaction.lag.ms`."""
+REFRESH_SPREAD_MS = 3_600_000
+"""The period over which those refreshes are spread, so that they do not delay the uploads of new records."""
 
 
 def bytes_from(log: Log, offset: int) -> int:
@@ -44,13 +50,25 @@ def bytes_from(log: Log, offset: int) -> int:
     return sum(segment.size for segment in log.segments[first:]) - before
 
 
-def is_refresh_due(log: Log, manifest: Manifest, now_ms: int) -> bool:
-    """Whether the bucket may have kept removed records for longer than `max.compaction.lag.ms` allows."""
-    lag_ms = log.config.max_compaction_lag_ms
-    return lag_ms != LONG_MAX and now_ms - manifest.copied_at_ms > max(lag_ms, MIN_REFRESH_MS)
+class RefreshSchedule:
+    """Decides when a partition's refresh is due, during a leadership that began at `elected_at_ms`."""
+
+    def __init__(self, keys: PartitionKeys, leader_epoch: int, elected_at_ms: int) -> None:
+        self._elected_at_ms = elected_at_ms
+        # The delay differs in each epoch, so that a partition with frequent elections also gets its turn.
+        seed = f"{keys.topic_id}/{keys.partition}/{leader_epoch}"
+        self._delay_ms = zlib.crc32(seed.encode()) % REFRESH_SPREAD_MS
+
+    def is_due(self, lag_ms: int, copied_at_ms: int, now_ms: int) -> bool:
+        """Whether the bucket may have kept removed records for too long. `lag_ms` is `max.compaction.lag.ms`."""
+        if lag_ms != LONG_MAX:
+            return now_ms - copied_at_ms > max(lag_ms, MIN_REFRESH_MS)
+        # After an upgrade or a long suspension, all copies are overdue when their leaders are elected.
+        earliest_ms = max(copied_at_ms + DEFAULT_REFRESH_MS - REFRESH_SPREAD_MS, self._elected_at_ms)
+        return now_ms > earliest_ms + self._delay_ms
 
 
-def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
+def rewrite_start(log: Log, manifest: Manifest, *, is_refresh_due: bool) -> int | None:
     """Return the offset from which the bucket's copy should be rewritten, or None if no rewrite is due.
 
     Raises KafkaError if the local log cannot be read.
@@ -64,11 +82,12 @@ def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
         """Return the local size of the records from `start` to the manifest's end, which a rewrite would replace."""
         return bytes_from(log, start) - not_uploaded_bytes
 
-    if is_refresh_due(log, manifest, now_ms):
+    if is_refresh_due:
         earliest_start = starts[0]
         stored_bytes = sum(part.size for part in manifest.parts if part.end_offset > earliest_start)
-        # A larger copy in the bucket still has records that the cleaner has removed.
-        if stored_bytes > local_bytes(earliest_start):
+        # A copy of another size may have records that the cleaner has removed. The cleaned log can be the larger one,
+        # because a delete horizon lengthens the timestamp deltas in a tombstone's batch.
+        if stored_bytes > 0 and stored_bytes != local_bytes(earliest_start):
             return earliest_start
     return worthwhile_rewrite(manifest, starts, local_bytes)
 

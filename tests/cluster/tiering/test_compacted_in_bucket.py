@@ -264,6 +264,26 @@ def test_max_compaction_lag_also_removes_records_from_the_bucket(tmp_path, monke
     run_on_virtual_time(scenario())
 
 
+@pytest.mark.parametrize("neighbours", [0, 100])
+async def test_an_erased_value_leaves_the_bucket_without_a_compaction_lag(tmp_path, monkeypatch, neighbours):
+    """The cleaner's delete horizon enlarges the records beside a tombstone, so an erasure can make the log grow."""
+    monkeypatch.setattr(compacted, "DEFAULT_REFRESH_MS", 20_000)
+    monkeypatch.setattr(compacted, "REFRESH_SPREAD_MS", 1_000)
+    async with table(tmp_path, MemoryStore(), CONFIG | {"delete.retention.ms": "86400000"}) as topic:
+        await topic.put(b"big", BIG)
+        await topic.put(b"person", b"secret")
+        await topic.put_batch(*(b"%d" % number for number in range(neighbours)), deleted=[b"person"])
+        await topic.upload()
+        await topic.clean(rounds=1)
+        await asyncio.sleep(7)
+        assert any(b"secret" in data for data in topic.bucket.objects.values())
+        await asyncio.sleep(20)
+        assert not any(b"secret" in data for data in topic.bucket.objects.values())
+        keys = topic.segment_keys()
+        await asyncio.sleep(30)
+        assert topic.segment_keys() == keys, "an unchanged log is not uploaded again"
+
+
 async def test_the_deadline_seals_and_uploads_an_idle_topic(tmp_path):
     async with table(tmp_path, MemoryStore(), tiering_max_unuploaded_age_ms="2000") as topic:
         await topic.put(b"key", b"1")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from uuid import UUID
 
@@ -67,10 +67,11 @@ class Table:
     def segment_keys(self) -> list[str]:
         return sorted(key for key in self.bucket.objects if isinstance(_name(key), SegmentName))
 
-    async def put_batch(self, *keys: bytes) -> None:
-        """Append one batch with a record for each key."""
+    async def put_batch(self, *keys: bytes, deleted: Iterable[bytes] = ()) -> None:
+        """Append one batch with a record for each key, and a tombstone for each key in `deleted`."""
         now_ms = self.three.leader().clock.now_ms()
-        batch = build_batch([Record(timestamp=now_ms, key=key, value=b"1") for key in keys])
+        records = [Record(timestamp=now_ms, key=key, value=b"1") for key in keys]
+        batch = build_batch(records + [Record(timestamp=now_ms, key=key, value=None) for key in deleted])
         self.leader.log.stage(memoryview(bytearray(batch)), self.leader.leader_epoch, now_ms)
         await self._commit()
 
