@@ -133,7 +133,7 @@ class RollingUpdate:
         self._restarting = {
             broker_id
             for broker_id in self._restarting
-            if not self._restart_is_over(broker_id, stateful_set, brokers)
+            if not self._restart_is_over(broker_id, stateful_set, brokers, facts)
         }
         progress = await self._advance(stateful_set, brokers, facts)
         if not self._restarting:
@@ -154,7 +154,9 @@ class RollingUpdate:
             problems_by_broker += [replace(problem, broker=broker_id) for broker_id in restarting_ids]
         return Progress(done=False, problems=tuple(problems_by_broker))
 
-    def _restart_is_over(self, broker_id: int, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
+    def _restart_is_over(
+        self, broker_id: int, stateful_set: Object, pods: Sequence[BrokerPod], facts: Facts
+    ) -> bool:
         """Return whether a restarted broker is back, has failed to start, was removed, or has taken too long."""
         if broker_id >= stateful_set["spec"]["replicas"]:
             return True
@@ -162,7 +164,9 @@ class RollingUpdate:
             if broker.broker_id != broker_id or broker.pod["metadata"]["uid"] in self._replaced_uids:
                 continue
             is_back = broker.ready and broker_id in self._controller.live()
-            if is_back or container_failure(broker.pod):
+            # A new broker lacked a node before the update too, so its wait is not part of the update.
+            awaits_first_node = is_unschedulable(broker.pod) and broker_id not in facts.registered_ids
+            if is_back or awaits_first_node or container_failure(broker.pod):
                 return True
         return asyncio.get_running_loop().time() > self._restart_deadline
 

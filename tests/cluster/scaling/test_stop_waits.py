@@ -109,6 +109,22 @@ def test_an_update_waits_for_a_pending_broker_until_the_cluster_is_scaled_back()
     on_production(scenario, address_wait_s=5)
 
 
+def test_a_withdrawn_update_does_not_wait_for_a_pending_broker():
+    async def scenario(stage):
+        await stage.kubernetes.remove_free_nodes()
+        await stage.scale_by(1)
+        settings = dict(stage.spec.get("brokerConfig", {}))
+        await stage.change_setting()
+        await until_said(stage, "RollingUpdate", "no node has room for broker 3")
+        await stage.patch_spec(CLUSTER, NAME, brokerConfig=settings)
+        await stage.wait(20)
+        assert "RollingUpdate" not in stage.conditions()
+        await until_said(stage, "EvictionsBlocked", "no node has room for broker 3")
+        assert not stage.stops
+
+    on_production(scenario)
+
+
 def test_a_drained_broker_without_a_node_gets_no_advice_to_scale_down():
     async def scenario(stage):
         await stage.kubernetes.remove_free_nodes()
