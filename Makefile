@@ -383,6 +383,14 @@ restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy 
 restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
 	$(TURN) $(BIN)/python -m tests.crash.point_run
 
+.PHONY: restore-drill
+restore-drill: $(STAMP) ## run drills beside a loaded cluster on MinIO, interrupt them, and damage the bucket [micromamba]
+	$(TURN) $(BIN)/python -m tests.real.servers.with_server s3 $(BIN)/python -m tests.crash.drill_run
+
+.PHONY: restore-speed
+restore-speed: $(STAMP) ## measure a restore's GB a minute on MinIO, and check that a drill's memory stays flat [micromamba]
+	$(TURN) $(BIN)/python -m tests.real.servers.with_server s3 $(BIN)/python -m benchmarks.restore_drill
+
 .PHONY: restore-as-of
 restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
 	$(TURN) $(BIN)/python -m tests.real.servers.with_server s3 $(BIN)/python -m tests.crash.as_of_run

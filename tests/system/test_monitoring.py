@@ -121,6 +121,8 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             operator.track_tables(lambda: [(("shop", "demo"), [table])])
             text += generate_latest(operator.registry).decode()
     labels: dict[str, set[str]] = defaultdict(set, up=set())
+    for name in ("kube_cronjob_created", "kube_cronjob_status_last_successful_time"):  # of kube-state-metrics
+        labels[name] = {"cronjob"}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             labels[sample.name] |= sample.labels.keys()

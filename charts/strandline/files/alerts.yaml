@@ -612,3 +612,17 @@ groups:
           summary: "{{ $labels.work }} fails repeatedly on broker {{ $labels.instance }}"
           description: "The broker's log gives the reason."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#alerts
+      # Needs kube-state-metrics. A CronJob that has never succeeded counts from its creation.
+      - alert: StrandlineDrillOverdue
+        expr: >-
+          time() - (
+          max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{cronjob=~"strandline-drill.*"})
+          or max by (namespace, cronjob) (kube_cronjob_created{cronjob=~"strandline-drill.*"})
+          ) > 36 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The restore drill {{ $labels.namespace }}/{{ $labels.cronjob }} has not passed for 36 hours"
+          description: "A restore from the bucket may fail. The log of the last Job names the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/drill.md#if-a-drill-fails

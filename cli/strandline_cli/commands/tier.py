@@ -29,6 +29,7 @@ from strandline_cli.commands import tier_flush, tier_restore
 from strandline_cli.commands.tier_as_of import as_of_option, history_findings, opened_as_of
 from strandline_cli.commands.tier_bootstrap import bootstrap
 from strandline_cli.commands.tier_bucket import bucket_options, encryption_options
+from strandline_cli.commands.tier_drill import drill
 from strandline_cli.commands.tier_inventory import cluster_findings
 from strandline_cli.commands.tier_purge import purge
 from strandline_cli.commands.words import Commands
@@ -77,6 +78,7 @@ def tier() -> None:
     """Flush a cluster to the tiered storage bucket, inspect the bucket, or restore a lost cluster from it."""
 
 
+tier.add_command(drill)
 tier.add_command(tier_flush.flush)
 tier.add_command(bootstrap)
 tier.add_command(purge)

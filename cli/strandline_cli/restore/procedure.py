@@ -66,6 +66,8 @@ class Target:
     """Whether the new cluster can store passwords."""
     has_authorizer: bool = False
     """Whether broker settings enable authorization, regardless of the Cluster."""
+    is_temporary: bool = False
+    """Whether the new cluster must never replace the source, whatever is restored."""
 
     @property
     def has_authorization(self) -> bool:
@@ -98,11 +100,13 @@ class Restore:
 
     @property
     def _is_temporary(self) -> bool:
-        """Whether the new cluster exists only so that the user can copy single topics out of it.
+        """Whether the new cluster exists only for a drill, or so that the user can copy single topics out of it.
 
-        Such a cluster does not replace the source. It is a restore of selected topics as of an earlier time, either
-        into a data directory, or under a name that a cluster in the bucket already has.
+        Such a cluster does not replace the source. The second kind is a restore of selected topics as of an earlier
+        time, either into a data directory, or under a name that a cluster in the bucket already has.
         """
+        if self._target.is_temporary:
+            return True
         as_of = self._source.as_of
         if as_of is None or not self.copy.choice.topics:
             return False

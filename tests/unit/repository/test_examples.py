@@ -18,7 +18,8 @@ from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.objects import children
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "manifests" / "examples"
-PATHS = sorted(path for path in EXAMPLES.iterdir() if path.name != "kustomization.yaml")
+WITHOUT_CLUSTER = ("kustomization.yaml", "restore-drill.yaml")
+PATHS = sorted(path for path in EXAMPLES.iterdir() if path.name not in WITHOUT_CLUSTER)
 
 
 def documents(path: Path) -> list[dict[str, Any]]:

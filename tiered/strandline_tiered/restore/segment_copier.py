@@ -62,10 +62,13 @@ class SegmentCopier:
 
         Raises FormatError if the source or the copy is corrupt. Also raises NoSuchObject, Rejected, Unavailable.
         """
-        if derivation is not None:
-            await self._derive(derivation, source, target)
-        else:
-            await self._copy_unchanged(entry, source, target)
+        try:
+            if derivation is not None:
+                await self._derive(derivation, source, target)
+            else:
+                await self._copy_unchanged(entry, source, target)
+        except FormatError as error:
+            raise type(error)(f"{source}: {error}") from error
         if not await self.is_intact(keys, entry, target):
             # No manifest references the copy yet. Delete it, or a later run with a shallower check might accept it.
             await self._store.delete([target])

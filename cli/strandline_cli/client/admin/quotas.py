@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
+from strandline_cli.kafka.requests.quotas import set_limits
 
 # A filter of DescribeClientQuotas selects either the entity with a given name, or the default entity of a type.
 _MATCH_NAME: Final = 0
@@ -60,9 +61,4 @@ def _quota_from_entry(entry: Any) -> Quota:
 
 def alter_quota(admin: ProtocolAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
     """Set limits of an entity. The value None removes a limit, and a limit that is not named keeps its value."""
-    names = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
-    # The protocol needs a value even for a removal, and the broker then ignores the value.
-    changes = [{"key": key, "value": value or 0.0, "remove": value is None} for key, value in limits.items()]
-    response = admin.send(ApiKey.ALTER_CLIENT_QUOTAS, {"entries": [{"entity": names, "ops": changes}]})
-    for result in response.entries:
-        check(result)
+    admin.call(lambda cluster: set_limits(cluster, entity, limits))

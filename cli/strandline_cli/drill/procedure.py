@@ -1,0 +1,364 @@
+"""The steps of a drill, between the creation and the removal of its scratch space.
+
+| phase | what it does |
+|---|---|
+| plan | plans the real restore, and judges the age of the backup |
+| copy | restores the source into the scratch space, as a temporary cluster |
+| checksum | reads the source's segments again, and keeps a digest of each |
+| start | starts a broker on the copy |
+| compare | reads the copy through the Kafka protocol, and compares it with the source |
+
+A running source may delete an object during the first three phases. They then start again as a new *attempt*, which keeps
+the copies and digests of unchanged segments, and is therefore much shorter. The last two phases do not need the source.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+from uuid import UUID, uuid4
+
+from strandline_cli.drill.broker import CLUSTER_NAME, lift_quotas, running_broker
+from strandline_cli.drill.comparison import Comparison
+from strandline_cli.drill.digest import Digest, Span, digest_span
+from strandline_cli.drill.freshness import loss_of, staleness_problems
+from strandline_cli.drill.promise import (
+    Promise,
+    PromisedPartition,
+    promise_of,
+    promised_partition,
+    read_point,
+    select_topics,
+)
+from strandline_cli.drill.report import DrillReport, Phase
+from strandline_cli.errors import CommandError
+from strandline_cli.export.bucket_topics import choose_cluster
+from strandline_cli.kafka.connections import open_connections
+from strandline_cli.kafka.errors import RequestError
+from strandline_cli.restore.as_of import Past
+from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.missing import missing_warnings
+from strandline_cli.restore.procedure import Restore, Target
+from strandline_cli.restore.source import Source, StalledError, describe, find_by_id, source_of
+from strandline_cli.restore.target import SourceChangedError
+from strandline_cli.store.bucket import BucketChoice
+from strandline_cli.store.layout import DataDir, LayoutError
+from strandline_cluster.bucket.restore_status import ANNOTATION_TEMPORARY, RecoveryTarget
+from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.reports.wording import first_names, plural
+from strandline_cluster.stores.patches import annotate_state
+from strandline_cluster.stores.sqlite_store import SqliteStore
+from strandline_cluster.stores.store import ClusterStore, StoreError
+from strandline_cluster.validation.quantity import size
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys
+from strandline_tiered.formats.restore_point import OPTED_OUT, POINTS_FAILED, load_newest_point
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.restore.plan import Choice, FoundTopic, PartitionPlan
+from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
+from strandline_tiered.stores.workers import run_workers
+
+MAX_ATTEMPTS: Final = 10
+PROGRESS_INTERVAL_S: Final = 5.0
+_LARGE_READS_AT_ONCE: Final = 4
+# The time limit of the start grows with the partitions, and with the compacted logs that the broker must download.
+_MIN_START_TIMEOUT_S: Final = 300.0
+_START_S_PER_PARTITION: Final = 0.2
+_SLOWEST_DOWNLOAD_BYTES_PER_S: Final = 2 << 20
+_VERIFY_ADVICE: Final = "`strandline tier verify --deep` shows all damage"
+
+
+@dataclass(frozen=True, slots=True)
+class DrillOptions:
+    """What to restore. The defaults select all topics of the bucket's current cluster."""
+
+    cluster_id: UUID | None = None
+    topics: frozenset[str] = frozenset()
+    as_of_ms: int | None = None
+    target: RecoveryTarget | None = None
+    """None selects the restore point, unless the source takes no points."""
+
+
+class Scratch(NamedTuple):
+    """Where the temporary cluster lives."""
+
+    layout: DataDir
+    choice: BucketChoice
+    """The location of `bucket`, for the broker."""
+    bucket: ObjectStore
+
+
+class Drill:
+    """One drill of a cluster in `bucket`. `show` receives the lines of progress."""
+
+    def __init__(
+        self,
+        bucket: ObjectStore,
+        scratch: Scratch,
+        options: DrillOptions,
+        report: DrillReport,
+        show: Callable[[str], None],
+    ) -> None:
+        self._bucket = bucket
+        self._scratch = scratch
+        self._options = options
+        self._report = report
+        self._show = show
+        self._copy_id = uuid4()
+        self._digests: dict[Span, Digest] = {}
+
+    async def run(self) -> None:
+        """Take all steps. Every expected failure becomes a problem in the report."""
+        store = SqliteStore(self._scratch.layout.store_file)
+        try:
+            restore, promise = await self._copy_with_retries(store)
+            await self._start_and_compare(store, restore, promise)
+        except StalledError as error:
+            advice = f". {_VERIFY_ADVICE}" if error.reason == "Damaged" else ""
+            self._report.add_problem(f"the restore fails: {error.problem}{advice}")
+        except FormatError as error:
+            self._report.add_problem(f"{error}. {_VERIFY_ADVICE}")
+        except SourceChangedError as error:
+            self._report.add_problem(
+                f"{error}, after {MAX_ATTEMPTS} attempts; select fewer topics with --topic"
+            )
+        except RequestError as error:
+            self._report.add_problem(f"the restored cluster fails a request: {error}")
+        except ObjectStoreError as error:
+            self._report.add_problem(f"cannot use the bucket or the scratch space: {error}")
+        except (OSError, StoreError, LayoutError) as error:
+            self._report.add_problem(f"{error}; check the free space in --scratch and in TMPDIR")
+        except CommandError as error:
+            self._report.add_problem(error.message)
+        finally:
+            await store.close()
+
+    async def _copy_with_retries(self, store: ClusterStore) -> tuple[Restore, Promise]:
+        for attempt in range(1, MAX_ATTEMPTS):
+            try:
+                return await self._copy(store, attempt)
+            except SourceChangedError as error:
+                self._show(f"{error}; planning again")
+        return await self._copy(store, MAX_ATTEMPTS)
+
+    async def _copy(self, store: ClusterStore, attempt: int) -> tuple[Restore, Promise]:
+        """Take the first three phases."""
+        async with self._phase(Phase.PLAN, lambda: "reading the manifests"):
+            restore = await self._plan(store, attempt)
+            copy = restore.copy
+            topics = select_topics(copy.state.newest, self._options.topics)
+            at_point = await _read_point(copy, topics)
+
+        def current_promise() -> Promise:
+            return promise_of(copy.source, topics, at_point | _uncovered_partitions(copy, topics))
+
+        if self._digests:
+            # Only the newest segments lack a digest. They may be replaced again while the restore checks its copies.
+            await self._digest_source(copy.source.bucket, current_promise())
+        if Phase.COPY not in self._report.durations_s:
+            self._announce(copy)
+            self._check_space(copy)
+        progress = copy.progress
+        async with self._phase(Phase.COPY, lambda: f"{size(progress.bytes)} of {size(progress.bytes_total)}"):
+            await restore.copy_objects()
+        self._report.copied_bytes = progress.bytes
+        promise = current_promise()
+        await self._digest_source(copy.source.bucket, promise)
+        self._judge_source(copy, topics, promise)
+        return restore, promise
+
+    async def _plan(self, store: ClusterStore, attempt: int) -> Restore:
+        now_ms = time.time_ns() // 1_000_000
+        source = await self._find_source(now_ms)
+        self._report.cluster_id = source.cluster_id
+        # All attempts must restore the same cluster.
+        self._options = replace(self._options, cluster_id=source.cluster_id)
+        copy = Copy(
+            source,
+            self._scratch.bucket,
+            self._copy_id,
+            choice=Choice(self._options.topics),
+            attempt=attempt,
+            started_at_ms=now_ms,
+            target=self._options.target or await _default_target(source),
+            strict=True,
+        )
+        restore = Restore(copy, Target(store, "", CLUSTER_NAME, None, brokers=1, is_temporary=True))
+        await restore.prepare()
+        return restore
+
+    async def _find_source(self, now_ms: int) -> Source:
+        cluster_id = self._options.cluster_id
+        if self._options.as_of_ms is not None:
+            past = Past(self._bucket, self._options.as_of_ms, now_ms)
+            await past.check(cluster_id)
+            return await past.source(cluster_id or await choose_cluster(past.bucket), is_elsewhere=True)
+        cluster_id = cluster_id or await choose_cluster(self._bucket)
+        clusters = await read_clusters(self._bucket)
+        return source_of(self._bucket, find_by_id(clusters, str(cluster_id)), clusters, is_elsewhere=True)
+
+    def _announce(self, copy: Copy) -> None:
+        total_bytes = sum(partition.object_bytes for partition in _planned_partitions(copy))
+        topics = plural(len(copy.topics.topics) + len(copy.topics.deleted), "topic")
+        self._show(f"restoring cluster {describe(copy.source.stored)}")
+        self._show(f"will copy {size(total_bytes)} of {topics} to {self._scratch.choice.location.name}")
+
+    def _check_space(self, copy: Copy) -> None:
+        """Raise CommandError if the drill would fill the local disk."""
+        needed_bytes = _compacted_bytes(copy)
+        if self._scratch.choice.location.directory is not None:
+            needed_bytes += sum(partition.object_bytes for partition in _planned_partitions(copy))
+        free_bytes = shutil.disk_usage(self._scratch.layout.path).free
+        if needed_bytes > free_bytes:
+            raise CommandError(
+                f"the drill needs {size(needed_bytes)} in {self._scratch.layout.path}, which has {size(free_bytes)} free. "
+                "Name a larger directory or a bucket with --scratch, or select fewer topics with --topic"
+            )
+
+    async def _digest_source(self, bucket: ObjectStore, promise: Promise) -> None:
+        """Compute the missing digests. Raises SourceChangedError if a segment has vanished."""
+        spans = list(promise.spans())
+        self._digests = {span: self._digests[span] for span in spans if span in self._digests}
+        remaining = (span for span in spans if span not in self._digests)
+        slots = ObjectSlots(OBJECTS_AT_ONCE, _LARGE_READS_AT_ONCE)
+
+        async def work() -> None:
+            for span in remaining:
+                async with slots.slot(span.entry.object_bytes):
+                    # The next attempt needs the other digests, so a missing segment is reported only at the end.
+                    with contextlib.suppress(NoSuchObject):
+                        self._digests[span] = await digest_span(bucket, span)
+
+        async with self._phase(Phase.CHECKSUM, lambda: f"{len(self._digests)} of {len(spans)} segments"):
+            await run_workers(OBJECTS_AT_ONCE, work)
+        for span in spans:
+            if span not in self._digests:
+                raise SourceChangedError(f"the source no longer has {span.key}")
+
+    def _judge_source(self, copy: Copy, topics: Sequence[FoundTopic], promise: Promise) -> None:
+        """Report what is wrong with the backup although its restore succeeds."""
+        report = self._report
+        now_ms = self._options.as_of_ms or copy.started_at_ms
+        report.loss = loss_of(copy, now_ms)
+        report.warnings += _warnings(copy, promise)
+        for problem in staleness_problems(copy.source.stored.record, copy.state.point, now_ms):
+            report.add_problem(problem)
+        for topic in topics:
+            for partition in topic.partitions:
+                if partition.problem:
+                    report.add_problem(f"a restore of the newest uploads would fail: {partition.problem}")
+
+    async def _start_and_compare(self, store: ClusterStore, restore: Restore, promise: Promise) -> None:
+        scratch, checked = self._scratch, self._report.checked
+        total = size(sum(span.entry.size for span in promise.spans()))
+        async with contextlib.AsyncExitStack() as stack:
+            async with self._phase(Phase.START, lambda: "waiting for the broker"):
+                await _create_objects(store, restore)
+                broker = await stack.enter_async_context(
+                    running_broker(scratch.layout, store, scratch.choice)
+                )
+                await broker.wait_until_serving(_start_timeout_s(restore.copy))
+            connections = stack.enter_context(contextlib.closing(open_connections(lambda: broker.endpoint)))
+            async with self._phase(Phase.COMPARE, lambda: f"{size(checked.bytes)} of {total}"):
+                try:
+                    await lift_quotas(connections)
+                    await Comparison(connections, broker.endpoint, promise, self._digests, self._report).run()
+                except (CommandError, RequestError):
+                    broker.check_running()  # An exit explains the failure better.
+                    raise
+
+    @contextlib.asynccontextmanager
+    async def _phase(self, phase: Phase, describe_progress: Callable[[], str]) -> AsyncIterator[None]:
+        """Time the block, and show its progress meanwhile."""
+
+        async def show_progress() -> None:
+            while True:
+                await asyncio.sleep(PROGRESS_INTERVAL_S)
+                self._show(f"{phase}: {describe_progress()}")
+
+        printer = asyncio.create_task(show_progress())
+        try:
+            with self._report.timing(phase):
+                yield
+        finally:
+            printer.cancel()
+
+
+async def _default_target(source: Source) -> RecoveryTarget:
+    """Return `POINT`, unless the source has stopped taking points on purpose."""
+    with contextlib.suppress(FormatError):  # The restore reports an unreadable point.
+        point = await load_newest_point(source.bucket, source.cluster_id)
+        if point is not None and point.withdrawn and not point.withdrawn.startswith(POINTS_FAILED):
+            return RecoveryTarget.NEWEST
+    return RecoveryTarget.POINT
+
+
+async def _read_point(copy: Copy, topics: Sequence[FoundTopic]) -> dict[PartitionKeys, PromisedPartition]:
+    """Read the promise of the restored point. A running source may have replaced that point by the end of the copy."""
+    if copy.state.point is None:
+        return {}
+    try:
+        return await read_point(copy.source, copy.state.point, topics)
+    except NoSuchObject as error:
+        raise SourceChangedError(f"the source no longer has {error}") from error
+
+
+def _uncovered_partitions(copy: Copy, topics: Sequence[FoundTopic]) -> dict[PartitionKeys, PromisedPartition]:
+    """Return the promise for the partitions that no point fixes. The copy may have read their manifests again."""
+    reread = {partition.keys: partition for topic in copy.found for partition in topic.partitions}
+    return {
+        partition.keys: promised_partition(reread.get(partition.keys, partition))
+        for topic in topics
+        for partition in topic.partitions
+        if not copy.state.is_at_point(partition.keys)
+    }
+
+
+def _warnings(copy: Copy, promise: Promise) -> Iterator[str]:
+    if copy.source.as_of is not None:
+        yield from copy.source.as_of.warnings
+    yield from missing_warnings((), copy.state.inventory)
+    if promise.opted_out:
+        yield f"these topics have opted out of uploads: {first_names(promise.opted_out)}"
+    if copy.undescribed:
+        yield f"these topics have no topic manifest yet: {first_names(copy.undescribed)}"
+    names = {topic.topic_id: name for name, topic in promise.topics.items()}
+    reasons = copy.state.point.uncovered if copy.state.point else {}
+    uncovered = [
+        f"{names[topic_id]}-{index} ({reason})"
+        for (topic_id, index), reason in reasons.items()
+        if topic_id in names and reason != OPTED_OUT
+    ]
+    if uncovered:
+        yield f"the restore point does not cover these partitions, which may lose more: {first_names(uncovered)}"
+
+
+async def _create_objects(store: ClusterStore, restore: Restore) -> None:
+    """Complete the restore in the temporary cluster's store."""
+    empty_state = ClusterState(cluster=CLUSTER_NAME, cluster_id=str(restore.copy.target_id))
+    state = ClusterState.from_object(await store.create(CLUSTER_STATE, empty_state.to_object()))
+    await annotate_state(store, CLUSTER_NAME, ANNOTATION_TEMPORARY, "true")
+    operations = restore.state_operations(state, time.time_ns() // 1_000_000)
+    await store.patch_if(CLUSTER_STATE, state.name, uid=state.uid, tests=[], operations=operations)
+    await restore.create_objects()
+
+
+def _planned_partitions(copy: Copy) -> list[PartitionPlan]:
+    return [
+        partition for topic in (*copy.topics.topics, *copy.topics.deleted) for partition in topic.partitions
+    ]
+
+
+def _compacted_bytes(copy: Copy) -> int:
+    return sum(plan.object_bytes for plan in _planned_partitions(copy) if plan.manifest.compacted)
+
+
+def _start_timeout_s(copy: Copy) -> float:
+    download_s = _compacted_bytes(copy) / _SLOWEST_DOWNLOAD_BYTES_PER_S
+    return _MIN_START_TIMEOUT_S + len(_planned_partitions(copy)) * _START_S_PER_PARTITION + download_s
