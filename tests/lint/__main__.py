@@ -26,6 +26,7 @@ RULES = (
     page_rules.stale_pages,
     page_rules.long_guides,
     page_rules.unlisted_pages,
+    page_rules.other_example_clusters,
     citation_rules.broken_citations,
     citation_rules.numbered_citations,
     kubectl_rules.kinds_without_group,

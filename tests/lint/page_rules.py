@@ -19,6 +19,13 @@ _WORD = re.compile(r"\S*\w\S*")
 _GUIDE = re.compile(r"README\.md|docs/(getting-started|concepts|operations|guides/.+)\.md")
 # Ten minutes at 200 words per minute, including tables and code.
 MAX_GUIDE_WORDS = 2_000
+_EXAMPLE_CLUSTER = "demo"
+# These guides follow manifests/examples/production.yaml, so they may also name its Cluster.
+_PRODUCTION_GUIDES = ("install", "platforms", "gitops", "failures", "tenants")
+_CLUSTER_NAME = re.compile(
+    r"(?:clusters\.strandline\.io[ /]|strandline\.io/cluster=|--cluster-name[ =]|clusterRef:\s+\{?name: )"
+    r"(?P<name>[a-z][a-z0-9-]*)"
+)
 
 
 def broken_links(repository: Repository) -> Iterator[Finding]:
@@ -60,6 +67,20 @@ def unlisted_pages(repository: Repository) -> Iterator[Finding]:
             yield Finding(
                 page.path, 1, "add this page to docs/README.md, or to the index page of its section"
             )
+
+
+def other_example_clusters(repository: Repository) -> Iterator[Finding]:
+    """Report a guide that names another Cluster than the rest, because readers paste their commands in sequence."""
+    for page in repository.pages:
+        if not _GUIDE.fullmatch(page.path):
+            continue
+        allowed = {_EXAMPLE_CLUSTER}
+        if page.location.stem in _PRODUCTION_GUIDES:
+            allowed.add("production")
+        for match in _CLUSTER_NAME.finditer(page.text):
+            if match["name"] not in allowed:
+                message = f"call the example Cluster `{_EXAMPLE_CLUSTER}`, not `{match['name']}`"
+                yield Finding(page.path, page.line_at(match.start("name")), message)
 
 
 def anchors(page: Path) -> set[str]:

@@ -153,6 +153,28 @@ def test_long_guides(check):
     assert check(page_rules.long_guides, files) == ["docs/guides/b.md:1"]
 
 
+@pytest.mark.parametrize(
+    "prefix",
+    [
+        "kubectl get clusters.strandline.io ",
+        "kubectl wait clusters.strandline.io/",
+        "--selector strandline.io/cluster=",
+        "--cluster-name ",
+        "clusterRef: {name: ",
+    ],
+)
+def test_other_example_clusters(check, prefix):
+    files = {
+        "docs/guides/a.md": f"{prefix}demo\n{prefix}NAME\n{prefix}production\n",
+        "docs/guides/install.md": f"{prefix}production\n{prefix}events\n",
+        "docs/reference/a.md": f"{prefix}events\n",
+    }
+    assert check(page_rules.other_example_clusters, files) == [
+        "docs/guides/a.md:3",
+        "docs/guides/install.md:2",
+    ]
+
+
 def test_unlisted_pages(check):
     files = {
         "docs/README.md": "- [Records](adr/README.md)\n",
