@@ -29,7 +29,14 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
-from strandline_cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    PARTITION_SET,
+    ClusterState,
+    PartitionSet,
+)
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
 
 if TYPE_CHECKING:
@@ -104,6 +111,8 @@ class GroupCoordinator:
         self._limits = GroupMemoryLimits()
         self._deleted: DeletedTopics | None = None
         """The cached result of `_deleted_topics`. A change that may affect it resets it to None."""
+        self._hidden_names: dict[UUID, str] = {}
+        """The names of the hidden topics in the last result of `_deleted_topics`, by id."""
         self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
         self._copy_metadata(view.topics)
         alignments: OffsetAlignments[GroupShard] | None = None
@@ -258,7 +267,7 @@ class GroupCoordinator:
     def _on_active(self, slot: Slot[GroupShard]) -> None:
         slot.machine.losses.start(self.losses.wake)
         slot.machine.report_to(self.activity)
-        self._forget_offsets(slot)
+        self._report_deletions(slot)
         self._resume_share_groups(slot)
 
     def _resume_share_groups(self, slot: Slot[GroupShard]) -> None:
@@ -328,24 +337,34 @@ class GroupCoordinator:
                 self._cluster.put_topic(name, topic.topic_id.bytes, topic.partition_count)
 
     def _track_deletions(self, change: Change) -> None:
-        """Remove the offsets of topics that are marked as deleted. A missing PartitionSet does not prove a deletion."""
+        """Tell the shards of deletions, undeletes and purges. A missing PartitionSet does not prove a deletion."""
         if change.kind == CLUSTER_STATE:
+            self._track_purges(change.old.purged_topic_ids if isinstance(change.old, ClusterState) else ())
+            return
+        if change.old is None or change.new is None:
             self._deleted = None
-        if change.kind != PARTITION_SET:
+        if not isinstance(change.new, PartitionSet):
             return
         was_deleting = isinstance(change.old, PartitionSet) and change.old.deleting
-        is_deleting = isinstance(change.new, PartitionSet) and change.new.deleting
-        has_mark_changed = was_deleting != is_deleting
-        is_added_or_removed = change.old is None or change.new is None
-        if has_mark_changed or is_added_or_removed:
+        is_undeleted = not change.new.deleting and change.new.topic_id in self._hidden_names
+        if is_undeleted or was_deleting != change.new.deleting:
             self._deleted = None
-        # The shards also learn that a topic was undeleted, because groups may then commit offsets for it again.
-        if has_mark_changed and isinstance(change.new, PartitionSet):
             for slot in self._runtime.active_slots():
-                self._forget_offsets(slot, {change.new.topic_name})
+                self._report_deletions(slot, {change.new.topic_name})
 
-    def _forget_offsets(self, slot: Slot[GroupShard], names: Collection[str] | None = None) -> None:
-        """Remove a shard's offsets of deleted topics. Without `names`, include deletions from before it was loaded."""
+    def _track_purges(self, earlier_ids: Collection[UUID]) -> None:
+        self._deleted = None
+        new_ids = set(self._view.purged_ids).difference(earlier_ids)
+        if not new_ids:
+            return
+        names = None
+        if new_ids <= self._hidden_names.keys():
+            names = {self._hidden_names[topic_id] for topic_id in new_ids}
+        for slot in self._runtime.active_slots():
+            self._report_deletions(slot, names)
+
+    def _report_deletions(self, slot: Slot[GroupShard], names: Collection[str] | None = None) -> None:
+        """Tell a shard which topics are deleted. `names` are the topics that have changed, or None if any may have."""
         deleted = self._deleted_topics()
         if names is not None or deleted.ids or deleted.names:
             self._runtime.run(slot, lambda shard, now_ms: shard.topics_deleted(deleted, now_ms, names))
@@ -356,12 +375,20 @@ class GroupCoordinator:
             return self._deleted
         from strandline_broker.group.offsets import DeletedTopics  # as in `_new_shard`
 
-        marked = [part for part in self._view.partition_sets() if part.deleting]
-        state = self._view.state
-        topic_ids = list(state.purged_topic_ids) if state is not None else []
-        topic_ids += [part.topic_id for part in marked]
-        names = [part.topic_name for part in marked if self._view.topic_by_name(part.topic_name) is None]
-        self._deleted = DeletedTopics(frozenset(topic_id.int for topic_id in topic_ids), frozenset(names))
+        view = self._view
+        marked = {part.topic_id: part.topic_name for part in view.partition_sets() if part.deleting}
+        # A topic stays hidden when its slices disappear, because the view may learn of the purge only afterwards.
+        self._hidden_names = {
+            topic_id: name
+            for topic_id, name in (self._hidden_names | marked).items()
+            if view.topic_by_id(topic_id) is None and topic_id not in view.purged_ids
+        }
+        hidden_ids = frozenset(topic_id.int for topic_id in self._hidden_names)
+        self._deleted = DeletedTopics(
+            ids=hidden_ids.union(topic_id.int for topic_id in view.purged_ids),
+            names=frozenset(name for name in marked.values() if view.topic_by_name(name) is None),
+            hidden_ids=hidden_ids,
+        )
         return self._deleted
 
 

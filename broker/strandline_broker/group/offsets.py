@@ -8,7 +8,7 @@ is a record in `__consumer_offsets`, and passes through these stages:
    may still abort.
 3. *Committed.* OffsetFetch returns the offset.
 
-Readers see only the last stage (`OffsetStore.current`). Deletion and expiry append records after those in flight, so they
+Readers see only the last stage (`OffsetStore.visible`). Deletion and expiry append records after those in flight, so they
 must decide by the offset that the log will have by then (`OffsetStore.newest`).
 
 A *simple consumer* assigns its own partitions and commits without joining the group. Admin tools commit in the same way.
@@ -27,6 +27,8 @@ Offsets expire after `offsets.retention.minutes`. When that period starts depend
 An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead. A group with neither members nor offsets
 is deleted. Kafka counts from the commit for an empty consumer group too, so there the offset of an idle partition can
 expire while all members restart.
+
+The offsets of a deleted topic are hidden, and do not expire, until the topic is undeleted or purged (`DeletedTopics`).
 
 Committed offsets are also saved in the bucket as snapshots, which are read from a `Cut`. When a partition of
 `__consumer_offsets` recovers from a loss of data, `missing_records` converts a snapshot back into records.
@@ -157,12 +159,12 @@ class OffsetTable:
         return self._groups.get(group_id, {})
 
     def keys_of_deleted(self, deleted: DeletedTopics, topics: Collection[str] | None) -> Iterator[OffsetKey]:
-        """Yield the keys of offsets that belong to deleted topics. `topics` restricts the search unless it is None."""
+        """Yield the keys of offsets that must go with their topics. `topics` restricts the search unless it is None."""
         for group_id, group_topics in self._groups.items():
             searched_topics = group_topics.keys() if topics is None else group_topics.keys() & topics
             for topic in searched_topics:
                 for partition, (_, value) in group_topics[topic].items():
-                    if deleted.covers(topic, value):
+                    if deleted.must_remove(topic, value):
                         yield OffsetKey(group_id, topic, partition)
 
     def groups(self) -> list[str]:
@@ -216,16 +218,26 @@ class DeletedTopics(NamedTuple):
     """The ids of topics known to be deleted, and those of their names that no current topic uses.
 
     An offset belongs to the topic whose id is stored with it. Older records and offsets with their own expiry time have no
-    id, and are matched by name.
+    id, and are matched by name. These are removed at the deletion, because a new topic of the name would inherit them.
+    All other offsets stay until the purge, but readers do not see them.
     """
 
     ids: frozenset[int] = frozenset()
     names: frozenset[str] = frozenset()
+    hidden_ids: frozenset[int] = frozenset()
+    """Those of `ids` that are not purged, so that their topics can be undeleted."""
 
-    def covers(self, topic: str, value: OffsetValue) -> bool:
-        """Whether an offset was committed for one of the deleted topics."""
+    def hides(self, value: OffsetValue) -> bool:
+        """Whether an offset has the id of a deleted topic."""
         # Use the id's integer, because hashing a UUID runs Python code and a shard may have a million offsets.
-        return value.topic_id.int in self.ids if value.topic_id.int else topic in self.names
+        return value.topic_id.int in self.ids
+
+    def must_remove(self, topic: str, value: OffsetValue) -> bool:
+        """Whether an offset belongs to a deleted topic, and cannot be kept for an undelete."""
+        topic_id = value.topic_id.int
+        if topic_id in self.hidden_ids:
+            return value.expire_timestamp_ms != -1  # The record of such an offset lacks the id.
+        return topic_id in self.ids if topic_id else topic in self.names
 
 
 class OffsetStore:
@@ -242,12 +254,14 @@ class OffsetStore:
         "_transaction_counts",
         "_transactions",
         "committed",
+        "deleted_topics",
         "join_offsets",
         "losses",
     )
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
+        self.deleted_topics = DeletedTopics()
         self._repeats = RepeatedCommits()
         self.join_offsets = JoinOffsets()
         self.losses = LossLedger(self)
@@ -286,13 +300,25 @@ class OffsetStore:
         return changes[-1][1] if changes else self.current(key)
 
     def current(self, key: OffsetKey) -> OffsetValue | None:
-        """Return the offset that readers see."""
+        """Return the committed offset, even if its topic is deleted."""
         entry = self.committed.get(key)
         return None if entry is None else entry[1]
 
+    def visible(self, key: OffsetKey) -> OffsetValue | None:
+        """Return the offset that readers see."""
+        value = self.current(key)
+        return None if value is None or self.deleted_topics.hides(value) else value
+
+    def visible_of_group(self, group_id: str) -> Iterator[tuple[str, int, OffsetValue]]:
+        """Yield the topic, partition and value of each offset that readers see in a group."""
+        for topic, partitions in self.committed.of_group(group_id).items():
+            for index, (_, value) in partitions.items():
+                if not self.deleted_topics.hides(value):
+                    yield topic, index, value
+
     def position(self, key: OffsetKey) -> OffsetValue | None:
         """Return the committed offset or, before the first commit, the join offset."""
-        return self.current(key) or self.join_offsets.get(key)
+        return self.visible(key) or self.join_offsets.get(key)
 
     def newest_position(self, key: OffsetKey) -> OffsetValue | None:
         """Return the position as it will be once all pending appends are committed."""
@@ -302,8 +328,7 @@ class OffsetStore:
         """Return the ages of a group's committed offsets, by topic and partition."""
         return {
             (topic, index): self._repeats.ages(OffsetKey(group_id, topic, index), value, now_ms)
-            for topic, partitions in self.committed.of_group(group_id).items()
-            for index, (_, value) in partitions.items()
+            for topic, index, value in self.visible_of_group(group_id)
         }
 
     def keys_of_group(self, group_id: str) -> list[OffsetKey]:
@@ -319,10 +344,8 @@ class OffsetStore:
                 keys |= dict.fromkeys(OffsetKey(group_id, topic, partition) for partition in partitions)
         return [key for key in keys if self.newest(key) is not None or self.in_transaction(key)]
 
-    def keys_of_deleted(
-        self, deleted: DeletedTopics, topics: Collection[str] | None = None
-    ) -> list[OffsetKey]:
-        """Return the keys whose newest offset belongs to a deleted topic.
+    def keys_of_deleted(self, topics: Collection[str] | None = None) -> list[OffsetKey]:
+        """Return the keys that need a tombstone because their topic is deleted.
 
         `topics` restricts the search unless it is None.
         """
@@ -330,22 +353,24 @@ class OffsetStore:
         for changes in self._in_flight.values():
             candidates |= dict.fromkeys(key for key in changes if topics is None or key.topic in topics)
         for table in (self.committed, *self._transactions.values()):
-            candidates |= dict.fromkeys(table.keys_of_deleted(deleted, topics))
-        return [key for key in candidates if self.belongs_to_deleted_topic(key, deleted)]
+            candidates |= dict.fromkeys(table.keys_of_deleted(self.deleted_topics, topics))
+        return [key for key in candidates if self.must_remove(key)]
 
-    def belongs_to_deleted_topic(self, key: OffsetKey, deleted: DeletedTopics) -> bool:
-        """Whether the key's newest offset, or else one in an open transaction, belongs to a deleted topic."""
+    def must_remove(self, key: OffsetKey) -> bool:
+        """Whether a key needs a tombstone because its topic is deleted.
+
+        A tombstone also removes the offsets of open transactions, so none of these may belong to a new topic of the name.
+        """
         newest = self.newest(key)
-        if newest is not None:
-            return deleted.covers(key.topic, newest)
-        for table in self._transactions.values():
-            entry = table.get(key)
-            if entry is None:
-                continue
-            _, value = entry
-            if deleted.covers(key.topic, value):
-                return True
-        return False
+        values = [] if newest is None else [newest]
+        if self.in_transaction(key):
+            entries = (table.get(key) for table in self._transactions.values())
+            values += [value for _, value in filter(None, entries)]
+        return bool(values) and all(self.deleted_topics.must_remove(key.topic, value) for value in values)
+
+    def set_deleted_topics(self, deleted: DeletedTopics) -> None:
+        """Hide the offsets of these topics, and show all others."""
+        self.deleted_topics = deleted
 
     # -- writing -------------------------------------------------------------------------------------------------
 
@@ -385,12 +410,14 @@ class OffsetStore:
 
     def drop_join_offset(self, key: OffsetKey) -> None:
         """Remove a join offset, if it exists, with the records that were counted as lost from there."""
-        if self.join_offsets.pop(key) is not None and self.current(key) is None:
+        if self.join_offsets.pop(key) is not None and self.visible(key) is None:
             self.losses.forget_join_offset(key)
 
     def _put_committed(self, key: OffsetKey, order: int, value: OffsetValue, committer: Committer) -> None:
         """Make an offset visible. The first commit in a partition replaces its join offset."""
         replaced = self.committed.put(key, order, value)
+        if replaced is not None and self.deleted_topics.hides(replaced):
+            replaced = None
         self._repeats.note_commit(key, replaced, value)
         join_offset = self.join_offsets.pop(key)
         if replaced is None and join_offset is not None:
@@ -559,7 +586,7 @@ def _utf16_length(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
 
 
-def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTopics) -> Body:
+def fetch(offsets: OffsetStore, request: FetchOffsetsRequest) -> Body:
     """Return one group's entry in an OffsetFetch response.
 
     A partition gets the offset -1 if it has none. The same applies if its offset was committed for a deleted topic of the
@@ -567,7 +594,7 @@ def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTo
     """
     topics = request.topics
     if topics is None:
-        topics = _partitions_with_offsets(offsets, request.group_id, deleted)
+        topics = _partitions_with_offsets(offsets, request.group_id)
     return {
         "group_id": request.group_id,
         "error_code": ErrorCode.NONE,
@@ -576,7 +603,7 @@ def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTo
                 "name": topic.name,
                 "topic_id": topic.topic_id,
                 "partitions": [
-                    _fetch_one(offsets, request, topic, partition, deleted) for partition in topic.partitions
+                    _fetch_one(offsets, request, topic, partition) for partition in topic.partitions
                 ],
             }
             for topic in topics
@@ -584,26 +611,16 @@ def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTo
     }
 
 
-def _partitions_with_offsets(
-    offsets: OffsetStore, group_id: str, deleted: DeletedTopics
-) -> tuple[TopicPartitions, ...]:
+def _partitions_with_offsets(offsets: OffsetStore, group_id: str) -> tuple[TopicPartitions, ...]:
     """Return the partitions in which a group has a committed offset, without those of deleted topics."""
-    topics = []
-    for name, entries in offsets.committed.of_group(group_id).items():
-        partitions = tuple(
-            partition for partition, (_, value) in entries.items() if value.topic_id.int not in deleted.ids
-        )
-        if partitions:
-            topics.append(TopicPartitions(name, partitions))
-    return tuple(topics)
+    by_topic: dict[str, list[int]] = {}
+    for name, index, _ in offsets.visible_of_group(group_id):
+        by_topic.setdefault(name, []).append(index)
+    return tuple(TopicPartitions(name, tuple(indexes)) for name, indexes in by_topic.items())
 
 
 def _fetch_one(
-    offsets: OffsetStore,
-    request: FetchOffsetsRequest,
-    topic: TopicPartitions,
-    partition: int,
-    deleted: DeletedTopics,
+    offsets: OffsetStore, request: FetchOffsetsRequest, topic: TopicPartitions, partition: int
 ) -> requests.MutableBody:
     key = OffsetKey(request.group_id, topic.name, partition)
     error = ErrorCode.NONE
@@ -611,8 +628,8 @@ def _fetch_one(
     if request.require_stable and offsets.is_unstable(key):
         error = ErrorCode.UNSTABLE_OFFSET_COMMIT
     else:
-        value = offsets.current(key)
-        if value is not None and _matches_topic(topic, value, deleted):
+        value = offsets.visible(key)
+        if value is not None and is_same_topic(value.topic_id, topic.topic_id):
             offset, epoch, metadata = value.offset, value.leader_epoch, value.metadata
     return {
         "partition_index": key.partition,
@@ -621,13 +638,6 @@ def _fetch_one(
         "metadata": metadata,
         "error_code": error,
     }
-
-
-def _matches_topic(topic: TopicPartitions, value: OffsetValue, deleted: DeletedTopics) -> bool:
-    """Whether an offset was committed for the requested topic, as far as the topic ids are known."""
-    if value.topic_id.int in deleted.ids:
-        return False
-    return ZERO_UUID in (topic.topic_id, value.topic_id) or topic.topic_id == value.topic_id
 
 
 def check_delete(group: Group | None) -> ErrorCode:
@@ -717,9 +727,12 @@ def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) ->
 
 def _should_expire(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
     value = offsets.newest(key)
-    if value is None or group.is_subscribed_to(key.topic) or offsets.in_transaction(key):
+    if value is None or offsets.in_transaction(key):
         return False
-    return _is_expired(group, value, out)
+    if offsets.deleted_topics.hides(value):
+        # The tombstone at the purge may have failed, or an open transaction may have prevented it.
+        return offsets.must_remove(key)
+    return not group.is_subscribed_to(key.topic) and _is_expired(group, value, out)
 
 
 def missing_records(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[bytes, bytes]]:

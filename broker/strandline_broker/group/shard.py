@@ -41,7 +41,7 @@ from strandline_broker.group.consumer import classic_members, heartbeat, members
 from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.join_offsets import JoinOffsets
-from strandline_broker.group.losses import LossLedger
+from strandline_broker.group.losses import LossLedger, is_same_topic
 from strandline_broker.group.modern.group import ModernGroup
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
@@ -133,8 +133,6 @@ class GroupShard:
         self._to_sweep: deque[str] = deque()
         # The offsets of deleted topics that still need a tombstone.
         self._keys_of_deleted_topics: deque[OffsetKey] = deque()
-        # The argument of the latest `topics_deleted` call. OffsetFetch hides the offsets of these topics.
-        self._deleted_topics = DeletedTopics()
         # When the shard last proved, or began to prove, that it can commit. See `_confirm_leadership`.
         self._leadership_confirmed_ms = 0
         self._observer: Observer | None = None
@@ -461,7 +459,7 @@ class GroupShard:
             error = group.check_fetch(request.member_id, request.member_epoch)
             if error is not ErrorCode.NONE:
                 return {"group_id": request.group_id, "error_code": error, "topics": []}
-        return offsets.fetch(self._offsets, request, self._deleted_topics)
+        return offsets.fetch(self._offsets, request)
 
     def delete_offsets(self, ticket: Ticket, request: DeleteOffsetsRequest, now_ms: int) -> Effects:
         """Handle OffsetDelete. The response waits until the tombstones are committed."""
@@ -529,7 +527,7 @@ class GroupShard:
 
     def has_commits(self, group_id: str) -> bool:
         """Whether a group has a committed offset in any partition."""
-        return bool(self._offsets.committed.of_group(group_id))
+        return any(self._offsets.visible_of_group(group_id))
 
     @property
     def join_offsets(self) -> JoinOffsets:
@@ -560,7 +558,9 @@ class GroupShard:
         group = self._groups.get(key.group_id)
         if group is None or isinstance(group, ShareGroup) or has_unsubscribed(group, key.topic):
             return True
-        return self._offsets.current(key) is not None or self._deleted_topics.covers(key.topic, value)
+        committed = self._offsets.current(key)
+        has_commit = committed is not None and is_same_topic(committed.topic_id, value.topic_id)
+        return has_commit or self._offsets.deleted_topics.hides(value)
 
     def store_join_offsets(self, limit: int, now_ms: int) -> Effects:
         """Append at most `limit` changed join offsets. The caller has checked that all brokers support format 9."""
@@ -709,11 +709,11 @@ class GroupShard:
         return self._offsets.committed.groups()
 
     def committed_offsets(self, group_id: str) -> dict[str, dict[int, int]]:
-        """Return the committed offsets of a group by topic and partition."""
-        return {
-            topic: {index: value.offset for index, (_, value) in partitions.items()}
-            for topic, partitions in self._offsets.committed.of_group(group_id).items()
-        }
+        """Return the committed offsets of a group by topic and partition, without those of deleted topics."""
+        by_topic: dict[str, dict[int, int]] = {}
+        for topic, index, value in self._offsets.visible_of_group(group_id):
+            by_topic.setdefault(topic, {})[index] = value.offset
+        return by_topic
 
     # -- requests about groups -----------------------------------------------------------------------------------
 
@@ -857,14 +857,14 @@ class GroupShard:
     def topics_deleted(
         self, deleted: DeletedTopics, now_ms: int, topics: Collection[str] | None = None
     ) -> Effects:
-        """Hide the offsets of deleted topics immediately, and start to write their tombstones.
+        """Hide the offsets of deleted topics immediately, and start to remove those that no undelete can bring back.
 
         `deleted` replaces the argument of the previous call, so it must describe all deleted topics. `topics` names those
         whose offsets need to be searched for now. None searches the offsets of all topics.
         """
         out = self._outbox(now_ms)
-        self._deleted_topics = deleted
-        self._keys_of_deleted_topics.extend(self._offsets.keys_of_deleted(deleted, topics))
+        self._offsets.set_deleted_topics(deleted)
+        self._keys_of_deleted_topics.extend(self._offsets.keys_of_deleted(topics))
         self._remove_offsets_of_deleted_topics(out)
         return self._finish(out)
 
@@ -910,7 +910,7 @@ class GroupShard:
         while self._keys_of_deleted_topics and len(out.effects.records) < _STEP_RECORDS:
             key = self._keys_of_deleted_topics.popleft()
             # A client may since have committed for a new topic with the same name.
-            if self._offsets.belongs_to_deleted_topic(key, self._deleted_topics):
+            if self._offsets.must_remove(key):
                 self._offsets.write(key, None, out)
         if self._keys_of_deleted_topics:
             out.arm(DELETED_TOPICS, 0)

@@ -65,25 +65,28 @@ def _reset_commands(group: str, offsets: Mapping[Partition, int], options: Clust
 
 
 def _warn_about_group_offsets(group_offsets: GroupOffsets, options: ClusterOptions) -> None:
-    """Print the offsets that groups are about to lose, and the commands that set these offsets again.
+    """Print the offsets that are deleted with the topics, and the commands that set these offsets again.
 
-    `undelete` brings back a deleted topic's records, but not its committed offsets. This output is therefore the user's
-    only copy of them.
+    An undelete normally brings the offsets back. This output is their only copy if a group commits in a new topic of the
+    same name meanwhile, or if the brokers are older.
     """
     for group, offsets in sorted(group_offsets.by_group.items()):
         listed = ", ".join(
             f"{topic}-{number} at {offset}" for (topic, number), offset in sorted(offsets.items())
         )
-        warn(f"group {group} loses its offsets, which an undelete does not restore: {listed}")
+        warn(f"group {group} loses its offsets, unless the topic is undeleted: {listed}")
     if group_offsets.by_group:
         # The printed commands leave out some of the connection options, so the user is told to add them.
         additions = f", with your {', '.join(options.omitted)}" if options.omitted else ""
-        note(f"keep these commands; after an undelete, run them before the consumers start{additions}:")
+        note(
+            f"if the offsets are missing after an undelete, as when a group has used a new topic of the name, "
+            f"run these commands{additions}:"
+        )
         for group, offsets in sorted(group_offsets.by_group.items()):
             for command in _reset_commands(group, offsets, options):
                 click.echo(f"  {command}", err=True)
     if not group_offsets.is_complete:
-        warn("consumer groups lose their offsets in a deleted topic, and not all of those could be read")
+        warn("the offsets of consumer groups are deleted with a topic, and not all of those could be read")
 
 
 def confirm_losses(losses: Iterable[Loss], question: str, *, yes: bool) -> bool:

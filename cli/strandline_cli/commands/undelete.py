@@ -32,7 +32,6 @@ from strandline_cli.store.deleted_topics import undelete_command
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
 from strandline_cli.store.opening import open_kubernetes
 from strandline_cli.store.stored_cluster import read_local_world, read_world
-from strandline_cli.text import warn
 from strandline_cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
 from strandline_cluster.model.partition_set import DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.reports.reasons import Reason
@@ -131,10 +130,6 @@ async def _undelete(
             click.echo(f"topic/{sets.topic_name} undeleted")
         else:
             click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
-    warn(
-        "consumer groups lose their offsets in a deleted topic; before their consumers start, run the commands that "
-        "`topics delete` has printed, or: strandline groups reset GROUP --topic TOPIC --to POSITION"
-    )
 
 
 async def _read_after_deletions(

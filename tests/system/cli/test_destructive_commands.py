@@ -54,9 +54,7 @@ def test_delete_prints_the_command_that_undoes_it(data_dir):
     assert (deleted.exit_code, deleted.stdout) == (0, "topic/kept deleted\n")
     assert "will be purged in 24h" in deleted.stderr
     assert "this deletes all 20 records" in deleted.stderr
-    assert (
-        "group billing loses its offsets, which an undelete does not restore: kept-0 at 2" in deleted.stderr
-    )
+    assert "group billing loses its offsets, unless the topic is undeleted: kept-0 at 2" in deleted.stderr
     reset = f"  strandline groups reset billing --topic kept --partition 0 --to 2 --data-dir {data_dir}\n"
     assert reset in deleted.stderr
     assert "not purged yet: kept" in invoke("topics", "--data-dir", data_dir).stderr
@@ -70,6 +68,7 @@ def test_delete_prints_the_command_that_undoes_it(data_dir):
     consume = ("consume", "kept", "--data-dir", data_dir)
     wait_for(lambda: "there is no topic kept" not in invoke(*consume).stderr)
     assert strandline(*consume) == TEXT
+    assert "kept" in strandline("groups", "describe", "billing", "--data-dir", data_dir)
     assert "retention.ms=-1" in strandline("describe", "kept", "--data-dir", data_dir)
 
 

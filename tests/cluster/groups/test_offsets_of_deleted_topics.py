@@ -1,0 +1,106 @@
+"""A deleted topic's committed offsets are hidden until the topic is undeleted or purged."""
+
+import asyncio
+import contextlib
+
+import pytest
+from tests.harness.brokers.in_process import until
+from tests.harness.brokers.trio import trio
+from tests.harness.group.group_requests import ConsumerMember, commit_body, committed, coordinator, rows
+from tests.harness.txn.cluster import Producer, create, delete, request, undelete
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+
+DAY_MS = 86_400_000
+NO_OFFSET = -1
+
+
+@contextlib.asynccontextmanager
+async def deleted_topic(directory, *, grace="30d", retention_time=-1):
+    """Yield three brokers on which the topic `t` was deleted after the group `g` had committed offset 4."""
+    async with trio(directory, offsets_retention_check_interval_ms="2000") as three:
+        await create(three, "t", grace=grace)
+        body = commit_body({0: 4}) | {"retention_time": retention_time}
+        response = await request(three, await coordinator(three), ApiKey.OFFSET_COMMIT, 2, body)
+        assert rows(response) == [(0, ErrorCode.NONE)]
+        await delete(three, "t")
+        yield three
+
+
+async def fetch_offset(three):
+    """Return the offset, which must be the same in a request for this topic and in one for all topics."""
+    async with three.client(await coordinator(three)) as client:
+        body = {"group_id": "g", "topics": [{"name": "t", "partition_indexes": [0]}]}
+        offset = (await client.ask(ApiKey.OFFSET_FETCH, 7, body)).topics[0].partitions[0].committed_offset
+        assert (await committed(client)).get(("t", 0), NO_OFFSET) == offset
+    return offset
+
+
+async def shard(three):
+    return (await coordinator(three)).groups.shard("g")
+
+
+async def restart_coordinator(three):
+    broker_id = (await coordinator(three)).config.broker_id
+    await three.stop(broker_id)
+    await three.start(broker_id)
+
+
+async def test_an_undelete_brings_the_offsets_back_after_a_failover(tmp_path):
+    async with deleted_topic(tmp_path) as three:
+        assert await fetch_offset(three) == NO_OFFSET
+        await restart_coordinator(three)
+        assert await fetch_offset(three) == NO_OFFSET
+        await undelete(three, "t")
+        assert await fetch_offset(three) == 4
+
+
+async def test_a_new_topic_of_the_name_neither_shows_nor_removes_the_offsets(tmp_path):
+    async with deleted_topic(tmp_path) as three:
+        (old_id,) = three.brokers[0].view.hidden_topics
+        await create(three, "t")
+        assert await fetch_offset(three) == NO_OFFSET
+        assert (await shard(three)).positions("g") == {}
+        assert not (await shard(three)).has_commits("g")
+
+        await ConsumerMember("a").beat(await three.made.connect(await coordinator(three)))
+        await asyncio.sleep(1)
+        await three.write(b"x")
+        await restart_coordinator(three)
+        assert (await shard(three)).positions("g") == {"t": {0: 0}}, "the lag counts from the join offset"
+
+        await delete(three, "t")
+        await undelete(three, "t", old_id)
+        assert await fetch_offset(three) == 4
+
+
+async def test_the_offsets_do_not_expire_before_the_purge(tmp_path):
+    async with deleted_topic(tmp_path) as three:
+        three.made.machines.clock.jump_ms += 29 * DAY_MS
+        await asyncio.sleep(5)
+        assert (await shard(three)).offset_count == 1
+        three.made.machines.clock.jump_ms += DAY_MS
+        await until(lambda: all(broker.view.purged_ids for broker in three.brokers.values()))
+        await asyncio.sleep(0.2)
+        assert (await shard(three)).offset_count == 0
+
+
+@pytest.mark.parametrize(("commits", "offset", "count"), [(True, 1, 1), (False, NO_OFFSET, 0)])
+async def test_a_purge_spares_a_transaction_in_the_new_topic(tmp_path, commits, offset, count):
+    async with deleted_topic(tmp_path, grace="8s") as three:
+        await create(three, "t")
+        producer, broker = await Producer(three).init(), await coordinator(three)
+        await producer.commit_offset(broker, "g", "t", 1)
+        assert not broker.view.purged_ids
+        await until(lambda: broker.view.purged_ids)
+        await producer.end(commit=commits)
+        await asyncio.sleep(3)
+        assert (await fetch_offset(three), (await shard(three)).offset_count) == (offset, count)
+
+
+async def test_a_new_topic_does_not_inherit_an_offset_that_is_stored_without_a_topic_id(tmp_path):
+    async with deleted_topic(tmp_path, retention_time=DAY_MS) as three:
+        await create(three, "t")
+        await restart_coordinator(three)
+        assert await fetch_offset(three) == NO_OFFSET
