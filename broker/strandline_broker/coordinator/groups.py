@@ -29,6 +29,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
+from strandline_cluster.lifecycle.suspension import suspension_of
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -329,6 +330,7 @@ class GroupCoordinator:
         if self._view.state is not None:
             self._cluster.group_configs = self._view.group_configs().by_group
         self._cluster.purged_ids = self._view.purged_ids
+        self._cluster.suspension = suspension_of(self._view.state)
         for name in topic_names:
             topic = self._view.topic_by_name(name)
             if topic is None:

@@ -26,7 +26,7 @@ Offsets expire after `offsets.retention.minutes`. When that period starts depend
 
 An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead. A group with neither members nor offsets
 is deleted. Kafka counts from the commit for an empty consumer group too, so there the offset of an idle partition can
-expire while all members restart.
+expire while all members restart. The time for which the cluster was suspended does not count.
 
 The offsets of a deleted topic are hidden, and do not expire, until the topic is undeleted or purged (`DeletedTopics`).
 
@@ -72,6 +72,7 @@ from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.machine import Body, Ticket
 
 if TYPE_CHECKING:
+    from strandline_broker.group.modern.metadata import ClusterMetadata
     from strandline_broker.group.registry import Group
     from strandline_tiered.formats.offsets_snapshot import CommittedOffset, Groups
 
@@ -699,40 +700,48 @@ def _retention_start_ms(group: Group, value: OffsetValue) -> int | None:
     return None
 
 
-def _is_expired(group: Group, value: OffsetValue, out: Outbox) -> bool:
+def _is_expired(group: Group, value: OffsetValue, cluster: ClusterMetadata, out: Outbox) -> bool:
     start_ms = _retention_start_ms(group, value)
     if start_ms is None:
         return False
+    deadline_ms = start_ms + out.config.offsets_retention_ms
     if value.expire_timestamp_ms != -1:
-        return out.now_ms >= value.expire_timestamp_ms
-    return out.now_ms - start_ms >= out.config.offsets_retention_ms
+        start_ms, deadline_ms = value.commit_timestamp_ms, value.expire_timestamp_ms
+    overdue_ms = out.now_ms - deadline_ms
+    return overdue_ms >= 0 and overdue_ms >= cluster.suspension.total_stopped_ms(
+        out.now_ms, after_ms=start_ms
+    )
 
 
-def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
+def expire_group(
+    group: Group, offsets: OffsetStore, cluster: ClusterMetadata, limit: int, out: Outbox
+) -> bool:
     """Delete a group's expired offsets and join offsets, and return whether the group has no offsets left.
 
     `limit` keeps the batch small: deletion stops when `out` has that many records. The caller must then call again.
     """
     for key, value in list(offsets.join_offsets.of_group(group.group_id).items()):
-        if not group.is_subscribed_to(key.topic) and _is_expired(group, value, out):
+        if not group.is_subscribed_to(key.topic) and _is_expired(group, value, cluster, out):
             offsets.drop_join_offset(key)
     has_deleted_all = True
     for key in offsets.keys_of_group(group.group_id):
-        if len(out.effects.records) < limit and _should_expire(group, offsets, key, out):
+        if len(out.effects.records) < limit and _should_expire(group, offsets, key, cluster, out):
             offsets.write(key, None, out)
         else:
             has_deleted_all = False
     return has_deleted_all
 
 
-def _should_expire(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
+def _should_expire(
+    group: Group, offsets: OffsetStore, key: OffsetKey, cluster: ClusterMetadata, out: Outbox
+) -> bool:
     value = offsets.newest(key)
     if value is None or offsets.in_transaction(key):
         return False
     if offsets.deleted_topics.hides(value):
         # The tombstone at the purge may have failed, or an open transaction may have prevented it.
         return offsets.must_remove(key)
-    return not group.is_subscribed_to(key.topic) and _is_expired(group, value, out)
+    return not group.is_subscribed_to(key.topic) and _is_expired(group, value, cluster, out)
 
 
 def missing_records(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[bytes, bytes]]:

@@ -885,7 +885,9 @@ class GroupShard:
             if isinstance(group, ShareGroup):
                 lifecycle.forget_purged(group, out)
                 continue
-            has_no_offsets = offsets.expire_group(group, self._offsets, _STEP_RECORDS, out)
+            has_no_offsets = offsets.expire_group(
+                group, self._offsets, self._groups.cluster, _STEP_RECORDS, out
+            )
             if has_no_offsets and group.is_empty:
                 self._groups.delete(group, out)
                 self.prune_join_offsets(group.group_id)

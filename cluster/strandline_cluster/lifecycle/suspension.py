@@ -11,6 +11,7 @@ continue. `controller.brokers.suspension` has the transitions (docs/design/contr
 Brokers use only the recorded times. Suppose that a topic keeps records for one day, and the cluster is suspended over a
 weekend. All records would expire at the wake, before any consumer could read them. For a while after the wake, brokers
 therefore subtract the length of the suspension from the age of each record (`Suspension.retention_delay_ms`).
+Committed offsets take little room, so suspensions never count towards their age (`Suspension.total_stopped_ms`).
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from strandline_cluster.bucket.flush import is_being_purged, parse_annotation
-from strandline_cluster.model import Cluster, ClusterState
+from strandline_cluster.model import MALFORMED, Cluster, ClusterState
 
 RETENTION_PAUSE_MS: Final = 24 * 3_600_000
 """After a restore or a wake, retention returns to normal after this time at the latest."""
+MAX_EARLIER_STOPS: Final = 50
+"""Enough for the default retention of offsets, seven days, in a cluster that runs for four hours at a time."""
 
 
 class SuspensionPhase(StrEnum):
@@ -39,7 +42,7 @@ class SuspensionPhase(StrEnum):
 class Suspension(NamedTuple):
     """The content of the annotation. The defaults describe a cluster that has never been suspended.
 
-    Times are Unix milliseconds. The last three fields outlast the suspension, because they still delay retention.
+    Times are Unix milliseconds. The last four fields outlast the suspension, because they still delay retention.
     """
 
     phase: str = ""
@@ -76,6 +79,8 @@ class Suspension(NamedTuple):
 
     Without it, a short suspension right after a long one would replace the long delay with a short one.
     """
+    earlier_stops: tuple[tuple[int, int], ...] = ()
+    """The `stopped_at_ms` and `woke_at_ms` of the suspensions before the last one, oldest first."""
 
     @property
     def is_stopped(self) -> bool:
@@ -89,6 +94,16 @@ class Suspension(NamedTuple):
         start_ms = max(self.stopped_at_ms, after_ms)
         end_ms = self.woke_at_ms or now_ms
         return max(0, end_ms - start_ms)
+
+    def stops(self, now_ms: int) -> tuple[tuple[int, int], ...]:
+        """Return the start and end of each recorded period in which no broker ran, oldest first."""
+        if not self.stopped_at_ms:
+            return ()
+        return (*self.earlier_stops, (self.stopped_at_ms, self.woke_at_ms or now_ms))
+
+    def total_stopped_ms(self, now_ms: int, *, after_ms: int) -> int:
+        """Like `stopped_ms`, for all recorded suspensions together."""
+        return sum(max(0, end_ms - max(start_ms, after_ms)) for start_ms, end_ms in self.stops(now_ms))
 
     def retention_delay_ms(self, now_ms: int, retention_ms: int = RETENTION_PAUSE_MS) -> int:
         """Return the time to subtract from a record's age before comparing that age with `retention_ms`.
@@ -106,7 +121,12 @@ class Suspension(NamedTuple):
 
 @lru_cache(maxsize=16)
 def _parse(text: str) -> Suspension:
-    return parse_annotation(Suspension(), text)
+    suspension = parse_annotation(Suspension(), text)
+    try:
+        stops = tuple((int(start_ms), int(end_ms)) for start_ms, end_ms in suspension.earlier_stops)
+    except MALFORMED:
+        stops = ()
+    return suspension._replace(earlier_stops=stops)
 
 
 def suspension_of(state: ClusterState | None) -> Suspension:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.harness.brokers.in_process import eventually, now, until
 from tests.harness.brokers.trio import patch_spec, states
-from tests.harness.group.group_requests import coordinator
+from tests.harness.group.group_requests import committed, coordinator
 from tests.harness.operator.clusters.suspending import delete_with_policy
 from tests.harness.operator.kubernetes.fake_api import FakeApi
 from tests.harness.points.cluster import SMALL_SEGMENTS, source
@@ -237,3 +237,21 @@ async def test_records_that_expired_meanwhile_can_be_read_after_the_wake(tmp_pat
         assert partition.log_start_offset == 0
         cluster.three.made.machines.clock.jump_ms += HOUR_MS
         await until(lambda: partition.log_start_offset == 10)
+
+
+async def test_suspensions_do_not_count_towards_the_retention_of_offsets(tmp_path):
+    async with source(tmp_path) as cluster:
+
+        async def offsets_after(days):
+            cluster.three.made.machines.clock.jump_ms += days * 24 * HOUR_MS
+            await asyncio.sleep(7)
+            return await committed(await cluster.three.made.connect(await coordinator(cluster.three)))
+
+        await cluster.create("t")
+        await cluster.commit_offset("t", 0)
+        for suspended_hours in (240, 1):
+            await suspend(cluster, for_ms=suspended_hours * HOUR_MS)
+            await wake(cluster, offsets_retention_check_interval_ms="1000")
+            await until(lambda: ready(cluster)["reason"] == "Ready")
+            assert await offsets_after(days=3) == {("t", 0): 0}
+        assert await offsets_after(days=1) == {}

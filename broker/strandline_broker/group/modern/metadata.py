@@ -18,6 +18,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from strandline_broker.wire.primitives import INT32
+from strandline_cluster.lifecycle.suspension import Suspension
 
 _HALF_INT64 = 1 << 63
 _MAX_INT32 = (1 << 31) - 1
@@ -48,6 +49,8 @@ class ClusterMetadata:
         """By group id, the configs that are set for that group, such as `consumer.session.timeout.ms`."""
         self.purged_ids: Collection[UUID] = ()
         """The topics that were recently purged. Unlike a topic that is only deleted, these cannot be undeleted."""
+        self.suspension = Suspension()
+        """Tells when the cluster was suspended. Offsets do not age meanwhile."""
         self.version = 0
         """Increases with every change of a topic."""
         self.pattern_version = pattern_version

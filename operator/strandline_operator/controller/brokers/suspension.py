@@ -30,7 +30,12 @@ from strandline_cluster.bucket.flush import (
     request_of,
     to_annotation,
 )
-from strandline_cluster.lifecycle.suspension import Suspension, SuspensionPhase, must_wake_for_deletion
+from strandline_cluster.lifecycle.suspension import (
+    MAX_EARLIER_STOPS,
+    Suspension,
+    SuspensionPhase,
+    must_wake_for_deletion,
+)
 from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, Cluster, ClusterState
 from strandline_cluster.reports.reasons import Effect, Reason
 from strandline_cluster.reports.wording import name_brokers
@@ -170,7 +175,12 @@ def _advance_wake(world: World) -> Suspension:
         not _missing_brokers(world) or _has_passed(world, woke_at_ms, WAKE_TIMEOUT_MS)
     )
     if is_over or old.phase != SuspensionPhase.WAKING:
-        return Suspension(stopped_at_ms=old.stopped_at_ms, woke_at_ms=woke_at_ms, carried_ms=old.carried_ms)
+        return Suspension(
+            stopped_at_ms=old.stopped_at_ms,
+            woke_at_ms=woke_at_ms,
+            carried_ms=old.carried_ms,
+            earlier_stops=old.earlier_stops,
+        )
     return old._replace(woke_at_ms=woke_at_ms)
 
 
@@ -212,13 +222,14 @@ def _advance_flush(world: World) -> Suspension:
 def _enter_stopping(world: World, unflushed: str) -> Suspension:
     """Enter Stopping. `unflushed` says why the bucket may lack records, and is empty if there is no such reason."""
     old, now_ms = world.suspension, world.now_ms
-    stopped_at_ms, carried_ms = old.stopped_at_ms, old.carried_ms
+    stopped_at_ms, carried_ms, earlier_stops = old.stopped_at_ms, old.carried_ms, old.earlier_stops
     # Retention is delayed by the time for which the brokers were stopped. A new stop restarts that clock, and carries
     # over the unused delay. If no broker has run since the previous stop, that stop simply continues.
     if old.woke_at_ms or not stopped_at_ms or world.live:
         awake_ms = now_ms - (old.woke_at_ms or now_ms)
         stopped_at_ms = now_ms
         carried_ms = max(0, old.retention_delay_ms(now_ms) - awake_ms)
+        earlier_stops = old.stops(now_ms)[-MAX_EARLIER_STOPS:]
     return Suspension(
         SuspensionPhase.STOPPING,
         now_ms,
@@ -226,6 +237,7 @@ def _enter_stopping(world: World, unflushed: str) -> Suspension:
         unflushed=unflushed[:MAX_PROBLEM_LENGTH],
         stopped_at_ms=stopped_at_ms,
         carried_ms=carried_ms,
+        earlier_stops=earlier_stops,
     )
 
 

@@ -13,7 +13,7 @@ from tests.virtual.loop import VirtualLoop
 from tests.virtual.virtual_run import run_with_processes
 
 from strandline_cluster.bucket.flush import to_annotation
-from strandline_cluster.lifecycle.suspension import Suspension, suspension_of
+from strandline_cluster.lifecycle.suspension import MAX_EARLIER_STOPS, Suspension, suspension_of
 from strandline_cluster.model import CLUSTER, TOPIC, BrokerLease, ClusterState, new_object
 from strandline_cluster.stores.kubernetes_api import ApiRejection
 from strandline_operator.controller.brokers import suspension
@@ -189,6 +189,17 @@ def slept(before, from_ms, to_ms):
     (patch,) = suspension.decide_suspension(world).actions
     (text,) = patch.operations[0]["value"].values()
     return suspension_of(ClusterState("demo", suspension=text))._replace(phase="", woke_at_ms=to_ms)
+
+
+def test_the_newest_suspensions_are_recorded():
+    state = Suspension()
+    for start_ms in range(100, 10_000, 100):
+        state = slept(state, start_ms, start_ms + 10)
+    assert len(state.earlier_stops) == MAX_EARLIER_STOPS
+    assert state.total_stopped_ms(10_000, after_ms=9705) == 25
+    assert state.total_stopped_ms(10_000, after_ms=9910) == 0
+    damaged = ClusterState("demo", suspension='{"phase": "Suspended", "earlierStops": [1]}')
+    assert suspension_of(damaged) == Suspension("Suspended")
 
 
 def test_retention_keeps_up_with_a_suspension_every_night():
