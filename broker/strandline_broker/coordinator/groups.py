@@ -39,6 +39,7 @@ from strandline_cluster.model import (
     PartitionSet,
 )
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, partition_for
+from strandline_cluster.settings.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
     import asyncio
@@ -336,7 +337,10 @@ class GroupCoordinator:
             if topic is None:
                 self._cluster.remove_topic(name)
             else:
-                self._cluster.put_topic(name, topic.topic_id.bytes, topic.partition_count)
+                is_mirrored = bool(topic.config.get(MIRROR_SOURCE))
+                self._cluster.put_topic(
+                    name, topic.topic_id.bytes, topic.partition_count, is_mirrored=is_mirrored
+                )
 
     def _track_deletions(self, change: Change) -> None:
         """Tell the shards of deletions, undeletes and purges. A missing PartitionSet does not prove a deletion."""

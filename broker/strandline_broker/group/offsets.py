@@ -19,7 +19,7 @@ Offsets expire after `offsets.retention.minutes`. When that period starts depend
 |---|---|
 | empty, but once had members | when the group became empty, or at the commit if an old record lacks that time |
 | stable classic group of consumers | at the commit, for topics to which no member subscribes |
-| never had members (simple consumers) | at the commit |
+| never had members (simple consumers) | at the commit, but never for the progress of a tool (`group.tool_groups`) |
 | empty consumer group (KIP-848) | when the group became empty, or at a later commit |
 | consumer group with members | at the commit, for topics to which no member subscribes, once all patterns are resolved |
 | any other | never |
@@ -69,6 +69,7 @@ from strandline_broker.group.requests import (
     TopicPartitions,
 )
 from strandline_broker.group.share.group import ShareGroup
+from strandline_broker.group.tool_groups import is_tool_progress
 from strandline_broker.machine import Body, Ticket
 
 if TYPE_CHECKING:
@@ -741,6 +742,8 @@ def _should_expire(
     if offsets.deleted_topics.hides(value):
         # The tombstone at the purge may have failed, or an open transaction may have prevented it.
         return offsets.must_remove(key)
+    if not group.protocol_type and is_tool_progress(key.group_id, key.topic, cluster):
+        return False
     return not group.is_subscribed_to(key.topic) and _is_expired(group, value, cluster, out)
 
 

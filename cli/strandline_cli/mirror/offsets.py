@@ -158,7 +158,7 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
 
 
 async def save_checkpoints(mirror: Mirror) -> None:
-    """Commit the checkpoints that have changed. The others are committed every minute, so they never expire."""
+    """Commit the checkpoints that have changed. The others are committed every minute, which shows that a copier runs."""
     now_ms = mirror.clock.now_ms()
 
     def is_due(partition: Partition) -> bool:

@@ -52,7 +52,7 @@ _DIFFERENCES_CHARACTERS: Final = 2800
 """The room for differences in a checkpoint, given the default `offset.metadata.max.bytes` of 4,096."""
 _COPY_SETTINGS_S: Final = 2.0
 """How long a promotion lets the copier apply a new setting of the source. Afterwards it only names a difference."""
-# Requests and final checkpoints are group offsets, which expire. They are committed again at this age.
+# Requests and final checkpoints are group offsets, which older brokers expire. They are committed again at this age.
 _RECOMMIT_MS: Final = 3_600_000
 _POLL_S: Final = 0.02
 _TARGET_CHANGED: Final = Problem(Reason.LAGGING, "the target has changed during the promotion")

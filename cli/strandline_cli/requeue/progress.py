@@ -2,7 +2,7 @@
 
 The position in the dead-letter topic is stored as the committed offsets of a consumer group without members, the
 *progress group*. Each queue of a share group has its own progress group, because a run skips the letters of the other
-queues.
+queues. Brokers recognize the name, and do not expire these offsets.
 
 If the dead-letter topic is truncated, new letters get offsets below the committed one, and would never be handled. Each
 commit therefore has `<topic id>:<leader epoch>` as its metadata. The next run asks the leader where that epoch ends,
@@ -15,6 +15,7 @@ import re
 from functools import partial
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.group.tool_groups import REQUEUE_INFIX
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.kafka.apis import READ_APIS
 from strandline_cli.kafka.cluster import Cluster
@@ -30,7 +31,7 @@ from strandline_cli.requeue.failures import failure
 
 def progress_group(group: str, queue: str) -> str:
     """Return the name of a progress group. It starts with the share group's name, and so with its tenant's prefix."""
-    return f"{group}.requeue.{queue}"
+    return f"{group}{REQUEUE_INFIX}{queue}"
 
 
 class Progress:

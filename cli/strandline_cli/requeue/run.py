@@ -113,7 +113,7 @@ async def requeue(
         number: state.extent.log_start for number, state in snapshot.partitions.items()
     } | committed_offsets
     if not request.is_dry_run:
-        # This finds a missing permission before any job is written, and renews the retention of the offsets.
+        # This finds a missing permission before any job is written, and renews the offsets on brokers that expire them.
         for partition, start in starts.items():
             await clients.progress.commit(partition, start)
     for partition, start in starts.items():

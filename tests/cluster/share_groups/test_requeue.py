@@ -318,3 +318,17 @@ def test_letters_that_reuse_handled_offsets_are_requeued(play):
         assert (await requeue(cluster)).requeued == 3
 
     play(scenario)
+
+
+async def test_the_progress_outlasts_the_retention_of_offsets(tmp_path):
+    async with site(tmp_path, "queue", offsets_retention_check_interval_ms="1000") as cluster:
+        await cluster.create(TOPIC)
+        await cluster.create(TARGET, 1, CONSENT | {"retention.ms": "-1"})
+        await enqueue(cluster, *numbered(1))
+        await fail(cluster, 0)
+        assert (await requeue(cluster)).requeued == 1
+        await cluster.commit("reader", TARGET, 1)
+        cluster.made.machines.clock.jump_ms += 30 * 86_400_000
+        await asyncio.sleep(5)
+        assert await cluster.committed("reader") == {}
+        assert (await requeue(cluster)).requeued == 0

@@ -32,6 +32,8 @@ class Topic(NamedTuple):
     partition_count: int
     digest: int
     """A hash of the id and the partition count, for `ClusterMetadata.hash_of`."""
+    is_mirrored: bool = False
+    """Whether the topic was created with `mirror.source`. That never changes."""
 
 
 class ClusterMetadata:
@@ -56,14 +58,16 @@ class ClusterMetadata:
         self.pattern_version = pattern_version
         """Increases when groups must match their regular expressions again, because of a new topic or changed ACLs."""
 
-    def put_topic(self, name: str, topic_id: bytes, partition_count: int) -> None:
+    def put_topic(
+        self, name: str, topic_id: bytes, partition_count: int, *, is_mirrored: bool = False
+    ) -> None:
         """Add or update a topic."""
         old = self.by_name.get(name)
         if old is not None and (old.topic_id, old.partition_count) == (topic_id, partition_count):
             return
         self.remove_topic(name)
         digest = hashlib.blake2b(topic_id + INT32.pack(partition_count), digest_size=8).digest()
-        topic = Topic(name, topic_id, partition_count, int.from_bytes(digest))
+        topic = Topic(name, topic_id, partition_count, int.from_bytes(digest), is_mirrored)
         self.by_name[name] = topic
         self.by_id[topic_id] = topic
         self.version += 1
