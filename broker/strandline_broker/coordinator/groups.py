@@ -12,15 +12,18 @@ Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import itertools
 import logging
 from collections import deque
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.coordinator.activity import ActivityWatcher
+from strandline_broker.coordinator.leadership_proof import confirm_leadership
 from strandline_broker.coordinator.loading import OffsetAlignments, SnapshotSource
 from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
@@ -42,7 +45,6 @@ from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, SHAR
 from strandline_cluster.settings.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:
-    import asyncio
     import random
     from collections.abc import Awaitable, Callable, Iterator
 
@@ -107,6 +109,7 @@ class GroupCoordinator:
         """The timer of `_resume_share_groups_soon`."""
         self._loop = loop
         self._view = view
+        self._commit_timeout_s = commit_timeout_ms / 1000
         # The highest partition count seen for `__consumer_offsets`, or 0 until it exists. See `partition_of`.
         self._partition_count = 0
         self._restored_share_groups: RestoredShareGroups | None = None
@@ -203,6 +206,25 @@ class GroupCoordinator:
     def shard(self, group_id: str) -> GroupShard:
         """Return the shard of a group, for reading. Raises KafkaError NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS."""
         return self._slot(group_id).machine
+
+    async def confirm_leadership(self, group_ids: Iterable[str]) -> dict[str, ErrorCode]:
+        """Prove that no other broker coordinates these groups, and return an error for each group that must not be read."""
+        errors: dict[str, ErrorCode] = {}
+        groups_by_slot: dict[Slot[GroupShard], list[str]] = {}
+        for group_id in group_ids:
+            try:
+                groups_by_slot.setdefault(self._slot(group_id), []).append(group_id)
+            except KafkaError as error:
+                errors[group_id] = error.code
+        results = await asyncio.gather(*map(self._confirm_slot, groups_by_slot))
+        for groups, is_confirmed in zip(groups_by_slot.values(), results, strict=True):
+            if not is_confirmed:
+                errors |= dict.fromkeys(groups, ErrorCode.NOT_COORDINATOR)
+        return errors
+
+    async def _confirm_slot(self, slot: Slot[GroupShard]) -> bool:
+        append_record = partial(self._runtime.run, slot, lambda shard, now_ms: shard.write_proof(now_ms))
+        return await confirm_leadership(slot, append_record, self._commit_timeout_s)
 
     def offsets_partition(self, group_id: str) -> Partition:
         """Return the partition that stores a group's commits. Raises KafkaError like `shard`."""

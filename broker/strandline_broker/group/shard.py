@@ -58,6 +58,7 @@ from strandline_broker.group.records import (
     decode_key,
     decode_loss_value,
     decode_offset_value,
+    encode_offset_key,
 )
 from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.group.requests import (
@@ -460,6 +461,15 @@ class GroupShard:
             if error is not ErrorCode.NONE:
                 return {"group_id": request.group_id, "error_code": error, "topics": []}
         return offsets.fetch(self._offsets, request)
+
+    def write_proof(self, now_ms: int) -> Effects:
+        """Append a record without effect, whose commit proves that this broker still leads the partition.
+
+        The record is the tombstone of an offset that cannot exist, so every reader of the log understands it.
+        """
+        out = self._outbox(now_ms)
+        out.record(encode_offset_key(group_id="", topic="", partition=0), None)
+        return self._finish(out)
 
     def delete_offsets(self, ticket: Ticket, request: DeleteOffsetsRequest, now_ms: int) -> Effects:
         """Handle OffsetDelete. The response waits until the tombstones are committed."""

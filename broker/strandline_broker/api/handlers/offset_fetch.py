@@ -1,7 +1,8 @@
 """OffsetFetch (key 9), versions 1-10.
 
 Differences from Kafka: with `require_stable`, partitions whose offsets are being written return UNSTABLE_OFFSET_COMMIT and
-clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write.
+clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write. Such a request also waits for one replicated write,
+so that a deposed coordinator returns NOT_COORDINATOR instead of an old offset.
 
 Version notes: v2 all topics (null) and a top-level error code, v5 leader epochs, v6 flexible, v7 require stable (KIP-447),
 v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
@@ -11,7 +12,7 @@ the coordinator's memory. An offset is *unstable* while a commit that would repl
 transaction. With `require_stable`, the client retries instead of resuming at such an offset.
 
 `_group_row` builds the result of one group in the layout of the newest version. For a request before v8, which names only
-one group, `handle` converts that result to the older layout.
+one group, `_respond` converts that result to the older layout.
 """
 
 from __future__ import annotations
@@ -39,8 +40,34 @@ Row = dict[str, Any]
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the committed offsets of one or more groups."""
+    if getattr(request.body, "require_stable", False):
+        return _respond_after_proof(broker, request)
+    return _respond(broker, request, {}, require_stable=False)
+
+
+async def _respond_after_proof(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+    """Respond once this broker has proved that it still coordinates the groups. A denied group causes no write."""
+    groups = request.body.groups if request.version >= _FIRST_WITH_GROUPS else [request.body]
+    errors = await broker.groups.confirm_leadership(
+        group.group_id
+        for group in groups
+        if broker.access.may(request.connection, DESCRIBE_GROUP, group.group_id)
+    )
+    response = _respond(broker, request, errors, require_stable=True)
+    return response if isinstance(response, Mapping) else await response
+
+
+def _respond(
+    broker: BrokerApi, request: Request, errors: Mapping[str, ErrorCode], *, require_stable: bool
+) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
+    """Build the response. `errors` has the groups that must not be read."""
+
+    def describe(group: Any) -> Mapping[str, Any]:
+        if group.group_id in errors:
+            return _group_error(group.group_id, KafkaError(errors[group.group_id]))
+        return _group_row(broker, request, group, require_stable=require_stable)
+
     body = request.body
-    require_stable = getattr(body, "require_stable", False)
     if request.version >= _FIRST_WITH_GROUPS:
         # If the request names a group twice, only its first entry is served.
         groups: dict[str, Any] = {}
@@ -50,11 +77,11 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             request,
             "groups",
             groups.values(),
-            describe=lambda group: _group_row(broker, request, group, require_stable=require_stable),
+            describe=describe,
             error_row=lambda group, error: _group_error(group.group_id, error),
             build_response=lambda rows: {"groups": rows},
         )
-    group = _group_row(broker, request, body, require_stable=require_stable)
+    group = describe(body)
     if request.version < _FIRST_WITH_ERROR and group["error_code"] is not ErrorCode.NONE:
         # Without a top-level error code, every partition gets the error.
         code = group["error_code"]

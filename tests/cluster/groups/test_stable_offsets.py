@@ -1,0 +1,101 @@
+"""OffsetFetch with `require_stable` responds only after the coordinator has proved that it has no successor."""
+
+import asyncio
+import contextlib
+import errno
+
+import pytest
+from tests.harness.brokers.in_process import until
+from tests.harness.brokers.trio import trio
+from tests.harness.group.group_requests import commit_body, coordinator, rows
+from tests.harness.txn.cluster import request
+from tests.virtual.unavailable_store import BrokerStore
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
+
+
+async def commit(three, broker, offset):
+    response = await request(three, broker, ApiKey.OFFSET_COMMIT, 9, commit_body({0: offset}))
+    assert rows(response) == [(0, ErrorCode.NONE)]
+
+
+async def fetch_offset(three, broker, version=9, *, stable=True):
+    """Return the group's offset, or the error code."""
+    group = {"group_id": "g", "topics": [{"name": "t", "partition_indexes": [0]}]}
+    body = {**group, "groups": [group], "require_stable": stable}
+    response = await request(three, broker, ApiKey.OFFSET_FETCH, version, body)
+    (entry,) = getattr(response, "groups", [response])
+    return entry.error_code or entry.topics[0].partitions[0].committed_offset
+
+
+@contextlib.asynccontextmanager
+async def committed_group(directory):
+    """Yield three brokers, the coordinator of a group that has committed offset 10, and that broker's store."""
+    async with trio(directory) as three:
+        stores = [BrokerStore(three.made.store) for _ in range(3)]
+        for broker_id, store in enumerate(stores):
+            await three.stop(broker_id)
+            await three.start(broker_id, store=store)
+        await three.made.create_topic("t", replicas=3)
+        await three.in_sync(3)
+        broker = await coordinator(three)
+        await until(lambda: broker.groups.offsets_partition("g").isr_size == 3)
+        await commit(three, broker, 10)
+        yield three, broker, stores[broker.config.broker_id]
+
+
+@pytest.mark.usefixtures("unknown_successors")
+async def test_a_deposed_coordinator_returns_no_stable_offset(tmp_path):
+    async with committed_group(tmp_path) as (three, old, store):
+
+        def successors():
+            return [
+                broker
+                for broker in three.brokers.values()
+                if broker is not old
+                and any(slot.machine.has_group("g") for slot in broker.groups.active_slots())
+            ]
+
+        assert await fetch_offset(three, old) == 10
+        store.cut_off()
+        await until(successors)
+        (new,) = successors()
+        await commit(three, new, 20)
+        results = await asyncio.gather(fetch_offset(three, old, 7), fetch_offset(three, old, 9))
+        assert results == [ErrorCode.NOT_COORDINATOR] * 2
+        assert await fetch_offset(three, old, stable=False) == 10
+        assert await fetch_offset(three, new) == 20
+
+
+async def test_waiting_requests_share_a_proof_that_needs_no_cluster_store(tmp_path):
+    async with committed_group(tmp_path) as (three, broker, store):
+        store.cut_off()
+        partition = broker.groups.offsets_partition("g")
+        end = partition.log.end_offset
+        assert await asyncio.gather(*(fetch_offset(three, broker) for _ in range(30))) == [10] * 30
+        assert 1 <= partition.log.end_offset - end <= 3
+        assert not partition.fetch_waiters
+
+
+async def test_offsets_stay_readable_on_a_full_volume(tmp_path):
+    async with committed_group(tmp_path) as (three, broker, _):
+        log = broker.groups.offsets_partition("g").log
+        end = log.end_offset
+        three.made.disk(broker.config.broker_id).fail_next("append", errno.ENOSPC, path_part=CONSUMER_OFFSETS)
+        assert await fetch_offset(three, broker) == 10
+        assert log.end_offset == end
+
+
+async def test_offsets_stay_readable_when_the_isr_shrinks_below_its_minimum(tmp_path):
+    async with committed_group(tmp_path) as (three, broker, _):
+        followers = sorted(three.brokers.keys() - {broker.config.broker_id})
+        for broker_id in followers:
+            await three.crash(broker_id, seen=False)
+        waiting = asyncio.create_task(fetch_offset(three, broker))
+        await asyncio.sleep(0.1)
+        for broker_id in followers:
+            three.made.controller.process_ended(broker_id)
+        assert await waiting == 10
+        assert await fetch_offset(three, broker) == 10
