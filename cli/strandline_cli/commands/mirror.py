@@ -42,6 +42,7 @@ from strandline_cli.mirror import report, rules
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import problem_of
 from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
+from strandline_cli.mirror.promoted_file import PromotedFile
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.state import Topic
 from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, TopicState, TopicStatus
@@ -83,6 +84,12 @@ class _LocalMirror:
     """Loads the source's settings. Each call reads the properties file again, because it may have changed."""
     target: Callable[[], Endpoint]
     """Loads the target's settings in the same way. Its addresses stay those that the command started with."""
+    promoted: PromotedFile
+
+    def record_promotions(self, copier: Copier) -> None:
+        """Record the promoted topics, so that no later command copies one of them again after its deletion."""
+        if copier.mirror.target.id is not None:
+            self.promoted.add(copier.mirror.target.id, copier.promoted_names())
 
     def manifest(self) -> Any:
         return read_manifest(self.file, "Mirror")
@@ -93,7 +100,7 @@ class _LocalMirror:
         except SpecError as error:
             raise click.ClickException(f"{self.file}: {error}") from None
 
-    def with_copier(self, work: Callable[[Copier], Awaitable[T]]) -> T:
+    def with_copier(self, work: Callable[[Copier], Awaitable[T]], *, may_promote: bool = False) -> T:
         """Create a copier, run `work` with it in a new event loop, and return the result.
 
         The copier is not started, so it copies nothing unless `work` runs it. A failed request raises ClickException.
@@ -102,7 +109,12 @@ class _LocalMirror:
 
         async def main() -> T:
             with contextlib.closing(Copier(spec, self.source, self.target)) as copier:
-                return await work(copier)
+                copier.remember_promoted_by_target(self.promoted.names_by_target)
+                try:
+                    return await work(copier)
+                finally:
+                    if may_promote:
+                        self.record_promotions(copier)
 
         try:
             return asyncio.run(main())
@@ -141,7 +153,7 @@ def _mirror_options(command: Command) -> Command:
             return Endpoint(source) if is_address else Endpoint.from_file(Path(source))
 
         load_source().validate()
-        arguments = _LocalMirror(filename, load_source, endpoint_loader(target))
+        arguments = _LocalMirror(filename, load_source, endpoint_loader(target), PromotedFile(filename))
         return command(arguments=arguments, **options)
 
     return run
@@ -259,7 +271,7 @@ def run(arguments: _LocalMirror) -> None:
             for task in tasks:
                 task.cancel()
 
-    arguments.with_copier(main)
+    arguments.with_copier(main, may_promote=True)
 
 
 async def _supervise(copier: Copier, arguments: _LocalMirror) -> None:
@@ -268,9 +280,19 @@ async def _supervise(copier: Copier, arguments: _LocalMirror) -> None:
     An invalid manifest does not stop the copier. The previous one stays in effect, and the error is logged once.
     """
     progress_log = _ProgressLog()
+    logged_deletions: set[str] = set()
     last_manifest_error = ""
     while True:
         await asyncio.sleep(_REPORT_S)
+        arguments.record_promotions(copier)
+        deletions = {topic.name for topic in copier.mirror.handled() if topic.is_deleted_after_promotion}
+        for name in sorted(deletions - logged_deletions):
+            logger.info(
+                "%s: promoted and deleted; to copy it again, remove its line from %s and restart",
+                printable(name),
+                arguments.promoted.path,
+            )
+        logged_deletions = deletions
         mirror_status = copier.status()
         problems = mirror_status.all_problems()
         try:
@@ -417,7 +439,9 @@ def _promote(
             f"promotion of {plural(len(selected_names), 'topic')} requested; follow it with: strandline mirror status"
         )
         return
-    promoted_topics = arguments.with_copier(lambda copier: _wait(copier, selected_names, timeout_s))
+    promoted_topics = arguments.with_copier(
+        lambda copier: _wait(copier, selected_names, timeout_s), may_promote=True
+    )
     for topic in promoted_topics:
         click.echo(printable(f"topic {topic.name} promoted"))
         for text in topic.given_up:
@@ -448,7 +472,7 @@ def _select_topics(copier: Copier, names: Sequence[str], *, force: bool) -> dict
         # A topic has `partitions` only after the copier has loaded the positions up to which they are copied.
         has_copied_topic = any(topic.partitions for topic in matching)
         for topic in matching:
-            if topic.partitions:
+            if topic.partitions or topic.is_deleted_after_promotion:
                 requests[topic] = request
             elif force and has_copied_topic and not topic.follows:
                 warn(f"{_why_not_copied(topic)}; it is left out")

@@ -111,6 +111,10 @@ class Copier:
         """Never create these topics again, because an earlier copier of this mirror has seen them promoted."""
         self.mirror.promoted_names.update(names)
 
+    def remember_promoted_by_target(self, names_by_target: dict[str, set[str]]) -> None:
+        """Like `remember_promoted`, but only the entry with the target's cluster id applies."""
+        self.mirror.promoted_by_target.update(names_by_target)
+
     def promoted_names(self) -> set[str]:
         """Return the topics that are known to be promoted, including those that were deleted or are no longer selected."""
         mirror = self.mirror

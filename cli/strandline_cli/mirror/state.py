@@ -317,6 +317,11 @@ class Topic:
         """Whether the target topic is a mirror that is not promoted, and its checkpoints are loaded."""
         return bool(self.partitions) and not self.promoted
 
+    @property
+    def is_deleted_after_promotion(self) -> bool:
+        """Whether a user has deleted the promoted target topic. The copier does not create it again."""
+        return self.promoted and self.target is None
+
     def want_settings(self, settings: Mapping[str, str], now: float) -> None:
         """Replace the settings that the target should have, and remember those that the source has removed."""
         if self.settings and settings != self.settings:
@@ -371,6 +376,8 @@ class Mirror:
     """The topics that are known to be promoted. If a user deletes one, the target loses all evidence of the promotion,
     and only this set prevents a new copy.
     """
+    promoted_by_target: dict[str, set[str]] = field(default_factory=dict)
+    """Earlier promotions by cluster id. The target's entry moves to `promoted_names` as soon as its id is known."""
 
     def note(self, step: str, problem: Problem | None) -> None:
         """Record that a step has run, with the problem that it had, or with None if it succeeded."""

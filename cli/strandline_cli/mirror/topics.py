@@ -119,6 +119,7 @@ class Topics:
         )
         if mirror.spec.copy is None:
             names |= self._possible_mirrors()
+        mirror.promoted_names |= mirror.promoted_by_target.pop(mirror.target.id, set())
         mirror.promoted_names |= {name for name, topic in mirror.topics.items() if topic.promoted}
         topics = {}
         for name in sorted(filter(mirror.selects, names | mirror.promoted_names)):

@@ -145,7 +145,15 @@ async def test_a_promoted_topic_that_is_deleted_gets_neither_its_records_nor_its
         await both.run(second)
         await assert_stays_deleted()
 
-        await both.start(ACLS)
+        # `strandline mirror run` has restarted. Only the promotions in this target apply.
+        rerun = both.new_copier(ACLS)
+        rerun.remember_promoted_by_target({target.client.id: {"shop.orders"}})
+        await both.run(rerun)
+        await assert_stays_deleted()
+
+        unrelated = both.new_copier(ACLS)
+        unrelated.remember_promoted_by_target({"rehearsal": {"shop.orders"}})
+        await both.run(unrelated)
         await both.copied(1)
 
 
