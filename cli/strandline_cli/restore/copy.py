@@ -249,6 +249,7 @@ class Copy:
             partition_of=partition_for,
             restored_at_ms=self.started_at_ms,
             sequence=self.attempt,
+            deleted=self.topics.deleted,
         )
         problems = (*plan.problems, *self.offsets.problems)
         if not problems:

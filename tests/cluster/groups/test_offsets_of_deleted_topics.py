@@ -7,6 +7,7 @@ import pytest
 from tests.harness.brokers.in_process import until
 from tests.harness.brokers.trio import trio
 from tests.harness.group.group_requests import ConsumerMember, commit_body, committed, coordinator, rows
+from tests.harness.points.cluster import source
 from tests.harness.txn.cluster import Producer, create, delete, request, undelete
 
 from strandline_broker.errors import ErrorCode
@@ -104,3 +105,22 @@ async def test_a_new_topic_does_not_inherit_an_offset_that_is_stored_without_a_t
         await create(three, "t")
         await restart_coordinator(three)
         assert await fetch_offset(three) == NO_OFFSET
+
+
+async def test_a_restore_keeps_the_offsets_hidden(tmp_path):
+    async def inspect(broker, client):
+        _, topics = broker.groups.shard("g").cut_offsets().take()
+        _, value = topics["t"][0]
+        assert (value.offset, value.topic_id in broker.view.hidden_topics) == (1, True)
+
+    async with source(tmp_path) as cluster:
+        await create(cluster.three, "t")
+        await cluster.write("t", b"read", b"unread")
+        await cluster.commit_offset("t", 1)
+        await cluster.take_point()
+        await delete(cluster.three, "t")
+        await create(cluster.three, "t")
+        await cluster.write("t", b"new")
+        await cluster.take_point()
+        restored = await cluster.restore(inspect=inspect)
+        assert (restored.values("t"), restored.offsets) == ([b"new"], {})

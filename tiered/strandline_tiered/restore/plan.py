@@ -539,8 +539,11 @@ def plan_offsets(
     partition_of: Callable[[str, int], int],
     restored_at_ms: int,
     sequence: int = 1,
+    deleted: Sequence[TopicPlan] = (),
 ) -> OffsetsPlan:
     """Plan the offsets snapshots of the new cluster, for the restored `topics`.
+
+    Consumer groups also keep their offsets in the `deleted` topics, for an undelete in the new cluster.
 
     `partition_of(key, count)` returns the partition of a coordinator key. `restored_at_ms` is the creation time of the new
     cluster, and must be the same on every run with this `sequence`. If an old internal topic is ambiguous or damaged, the
@@ -560,11 +563,12 @@ def plan_offsets(
         return partition_of(_share_key(group, where), count)
 
     ends = _restored_ends(topics)
+    deleted_ends = {topic.keys.topic_id: _restored_ends([topic]) for topic in deleted if topic.partitions}
     plan = OffsetsPlan()
     # Without problems, each name has at most one topic.
     if sources[CONSUMER_OFFSETS]:
         topic = sources[CONSUMER_OFFSETS][0]
-        groups = _clamp_group_offsets(topic, ends, restored_at_ms)
+        groups = _clamp_group_offsets(topic, ends, deleted_ends, restored_at_ms)
         plan = _distribute_offsets(topic, groups, target, sequence, consumer_partition)
     if sources[SHARE_GROUP_STATE]:
         topic = sources[SHARE_GROUP_STATE][0]
@@ -572,7 +576,7 @@ def plan_offsets(
         ends_by_id = {
             where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id
         }
-        groups = _clamp_group_offsets(topic, ends_by_id, restored_at_ms)
+        groups = _clamp_group_offsets(topic, ends_by_id, {}, restored_at_ms)
         share = _distribute_offsets(topic, groups, target, sequence, share_partition)
         if not any(report.restored for report in share.groups):
             # Only the reports are needed. Without start offsets, the new cluster creates the topic on first use.
@@ -658,7 +662,10 @@ def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, Restored
 
 
 def _clamp_group_offsets(
-    topic: FoundTopic, ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
+    topic: FoundTopic,
+    ends: Mapping[TopicPartition, RestoredEnd],
+    deleted_ends: Mapping[UUID, Mapping[TopicPartition, RestoredEnd]],
+    restored_at_ms: int,
 ) -> dict[str, _RestoredOffsets]:
     """Return the offsets in an internal topic by group, limited to the `ends` of the restored partitions."""
     groups: dict[str, _RestoredOffsets] = {}
@@ -667,6 +674,9 @@ def _clamp_group_offsets(
             result = groups.setdefault(group, _RestoredOffsets())
             for where, committed in offsets.items():
                 end = ends.get(where)
+                if committed.topic_id in deleted_ends and committed.expires_at_ms == -1:
+                    # An offset with an expiry time would lose its topic id in the new cluster's log.
+                    end = deleted_ends[committed.topic_id].get(where)
                 if end is None or not _is_same_topic(committed, end):
                     result.left_out += 1
                     continue
