@@ -16,13 +16,17 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.tiering import tiered_config
 from tests.simulation.schedule import BROKERS, TopicPlan
 
+from strandline_broker.group.offsets import OffsetStore
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, PartitionSet, new_object
 from strandline_cluster.stores.store import NotFound
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
 
 if TYPE_CHECKING:
+    from tests.harness.mutation.patching import Patch
     from tests.simulation.seats import Seat
 
+    from strandline_broker.group.outbox import Outbox
+    from strandline_broker.group.records import OffsetKey, OffsetValue
     from strandline_cluster.model import Object
 
 DELETABLE = "d"
@@ -80,6 +84,21 @@ class Deletion(Feature):
         draft.topics.append(TopicPlan(DELETABLE, 2, config))
         for _ in range(rng.choice((1, 1, 2, 3))):
             draft.add_step(rng, "delete-topic", _draw_deletion(rng))
+
+    def patches(self) -> list[Patch]:
+        """Check that no coordinator removes a deleted topic's offset before the purge."""
+        write = OffsetStore.write
+
+        def checked(store: OffsetStore, key: OffsetKey, value: OffsetValue | None, out: Outbox) -> None:
+            removed = store.newest(key) if value is None and key.topic == DELETABLE else None
+            if removed is not None and store.deleted_topics.hides(removed):
+                label = self.journal.label(DELETABLE, removed.topic_id.bytes)
+                self.journal.count("offsets of deleted topics removed")
+                if label not in self.journal.purged:
+                    self.journal.violation("offset removed before the purge", f"{key} in {label}")
+            write(store, key, value, out)
+
+        return [(OffsetStore, "write", checked)]
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""

@@ -39,6 +39,7 @@ STEP = "commit-offsets-in-transactions"
 ABORTED_RULE = "aborted offset"
 LOST_RULE = "transactional offset lost"
 _NO_OFFSET = -1
+_AMPLE_BYTES = 1 << 30
 _COMMITTED_INDEX = 0
 """The partition of the schedule's first topic for which the groups commit."""
 _ABORTED_SUFFIX = "-aborted"
@@ -177,6 +178,7 @@ class TransactionalOffsets(Feature):
             if error:
                 return
             is_deposed = self._is_deposed(coordinator)
+            could_prove = self._can_prove_leadership(coordinator)
             data = await client.ask(
                 coordinator, lambda cid, name: cold.encode_request(key, 7, cid, name, body), 1.0
             )
@@ -187,12 +189,23 @@ class TransactionalOffsets(Feature):
             return
         (row,) = response.topics[0].partitions
         if not row.error_code:
-            at_least = _NO_OFFSET if is_deposed else confirmed
+            has_proof = could_prove and self._can_prove_leadership(coordinator)
+            at_least = _NO_OFFSET if is_deposed and not has_proof else confirmed
             self._check(group, row.committed_offset, at_least, f"broker {coordinator}")
 
     def _is_deposed(self, broker_id: int) -> bool:
-        """Return whether the store names another coordinator. An isolated one may return an old offset (invariant 3)."""
+        """Return whether the store names another coordinator."""
         return any(partition.state.leader != broker_id for partition in self._partitions())
+
+    def _can_prove_leadership(self, broker_id: int) -> bool:
+        """Return whether a broker has room for a record, and believes that it leads with a follower in the ISR."""
+        node = self.world.cluster.node(broker_id)
+        if node.broker is None or not node.ready:
+            return False
+        if node.broker.storage.health.full or node.disk.free_bytes() < _AMPLE_BYTES:
+            return False
+        partitions = [slot.partition for slot in node.broker.groups.active_slots()]
+        return all(partition.isr_size >= max(2, partition.min_isr) for partition in partitions)
 
     def _check(self, group: GroupHistory, offset: int, at_least: int, where: str) -> None:
         self.journal.count("transactional offsets checked")
