@@ -674,9 +674,9 @@ def _clamp_group_offsets(
             result = groups.setdefault(group, _RestoredOffsets())
             for where, committed in offsets.items():
                 end = ends.get(where)
-                if committed.topic_id in deleted_ends and committed.expires_at_ms == -1:
-                    # An offset with an expiry time would lose its topic id in the new cluster's log.
-                    end = deleted_ends[committed.topic_id].get(where)
+                # An offset with an expiry time loses its topic id in the new cluster's log, so it could not be hidden.
+                if committed.topic_id is not None and committed.expires_at_ms == -1:
+                    end = deleted_ends.get(committed.topic_id, ends).get(where)
                 if end is None or not _is_same_topic(committed, end):
                     result.left_out += 1
                     continue
