@@ -207,20 +207,20 @@ class GroupCoordinator:
         """Return the shard of a group, for reading. Raises KafkaError NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS."""
         return self._slot(group_id).machine
 
-    async def confirm_leadership(self, group_ids: Iterable[str]) -> dict[str, ErrorCode]:
-        """Prove that no other broker coordinates these groups, and return an error for each group that must not be read."""
-        errors: dict[str, ErrorCode] = {}
+    async def confirm_leadership(self, group_ids: Iterable[str]) -> set[str]:
+        """Prove that no other broker coordinates these groups, and return the groups for which that has failed."""
+        unconfirmed: set[str] = set()
         groups_by_slot: dict[Slot[GroupShard], list[str]] = {}
         for group_id in group_ids:
             try:
                 groups_by_slot.setdefault(self._slot(group_id), []).append(group_id)
-            except KafkaError as error:
-                errors[group_id] = error.code
+            except KafkaError:
+                unconfirmed.add(group_id)
         results = await asyncio.gather(*map(self._confirm_slot, groups_by_slot))
         for groups, is_confirmed in zip(groups_by_slot.values(), results, strict=True):
             if not is_confirmed:
-                errors |= dict.fromkeys(groups, ErrorCode.NOT_COORDINATOR)
-        return errors
+                unconfirmed.update(groups)
+        return unconfirmed
 
     async def _confirm_slot(self, slot: Slot[GroupShard]) -> bool:
         append_record = partial(self._runtime.run, slot, lambda shard, now_ms: shard.write_proof(now_ms))

@@ -21,13 +21,16 @@ async def commit(three, broker, offset):
     assert rows(response) == [(0, ErrorCode.NONE)]
 
 
-async def fetch_offset(three, broker, version=9, *, stable=True):
+async def fetch_offset(three, broker, version=9, *, stable=True, all_topics=False):
     """Return the group's offset, or the error code."""
-    group = {"group_id": "g", "topics": [{"name": "t", "partition_indexes": [0]}]}
+    group = {"group_id": "g", "topics": None if all_topics else [{"name": "t", "partition_indexes": [0]}]}
     body = {**group, "groups": [group], "require_stable": stable}
     response = await request(three, broker, ApiKey.OFFSET_FETCH, version, body)
     (entry,) = getattr(response, "groups", [response])
-    return entry.error_code or entry.topics[0].partitions[0].committed_offset
+    if entry.error_code:
+        return entry.error_code
+    (row,) = entry.topics[0].partitions
+    return row.error_code or row.committed_offset
 
 
 @contextlib.asynccontextmanager
@@ -64,7 +67,8 @@ async def test_a_deposed_coordinator_returns_no_stable_offset(tmp_path):
         (new,) = successors()
         await commit(three, new, 20)
         results = await asyncio.gather(fetch_offset(three, old, 7), fetch_offset(three, old, 9))
-        assert results == [ErrorCode.NOT_COORDINATOR] * 2
+        assert results == [ErrorCode.UNSTABLE_OFFSET_COMMIT] * 2
+        assert await fetch_offset(three, old, all_topics=True) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         assert await fetch_offset(three, old, stable=False) == 10
         assert await fetch_offset(three, new) == 20
 

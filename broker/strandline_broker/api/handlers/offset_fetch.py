@@ -2,7 +2,7 @@
 
 Differences from Kafka: with `require_stable`, partitions whose offsets are being written return UNSTABLE_OFFSET_COMMIT and
 clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write. Such a request also waits for one replicated write,
-so that a deposed coordinator returns NOT_COORDINATOR instead of an old offset.
+so that a deposed coordinator returns a retriable error instead of an old offset.
 
 Version notes: v2 all topics (null) and a top-level error code, v5 leader epochs, v6 flexible, v7 require stable (KIP-447),
 v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
@@ -17,7 +17,7 @@ one group, `_respond` converts that result to the older layout.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Collection, Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -42,30 +42,34 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     """Return the committed offsets of one or more groups."""
     if getattr(request.body, "require_stable", False):
         return _respond_after_proof(broker, request)
-    return _respond(broker, request, {}, require_stable=False)
+    return _respond(broker, request, (), require_stable=False)
 
 
 async def _respond_after_proof(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Respond once this broker has proved that it still coordinates the groups. A denied group causes no write."""
     groups = request.body.groups if request.version >= _FIRST_WITH_GROUPS else [request.body]
-    errors = await broker.groups.confirm_leadership(
+    unconfirmed = await broker.groups.confirm_leadership(
         group.group_id
         for group in groups
         if broker.access.may(request.connection, DESCRIBE_GROUP, group.group_id)
     )
-    response = _respond(broker, request, errors, require_stable=True)
+    response = _respond(broker, request, unconfirmed, require_stable=True)
     return response if isinstance(response, Mapping) else await response
 
 
 def _respond(
-    broker: BrokerApi, request: Request, errors: Mapping[str, ErrorCode], *, require_stable: bool
+    broker: BrokerApi, request: Request, unconfirmed: Collection[str], *, require_stable: bool
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Build the response. `errors` has the groups that must not be read."""
+    """Build the response. `unconfirmed` has the groups whose offsets may be outdated."""
 
     def describe(group: Any) -> Mapping[str, Any]:
-        if group.group_id in errors:
-            return _group_error(group.group_id, KafkaError(errors[group.group_id]))
-        return _group_row(broker, request, group, require_stable=require_stable)
+        row = _group_row(broker, request, group, require_stable=require_stable)
+        if group.group_id not in unconfirmed or row["error_code"]:
+            return row
+        if group.topics is None:
+            # Even the list of partitions may be outdated.
+            return _group_error(group.group_id, KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS))
+        return {**row, "topics": [_as_unstable(topic) for topic in row["topics"]]}
 
     body = request.body
     if request.version >= _FIRST_WITH_GROUPS:
@@ -87,6 +91,19 @@ def _respond(
         code = group["error_code"]
         return {"topics": [_without_id(_error_row(topic, topic.name, code)) for topic in body.topics]}
     return {"topics": [_without_id(topic) for topic in group["topics"]], "error_code": group["error_code"]}
+
+
+def _as_unstable(topic: Row) -> Row:
+    """Replace a topic's offsets with UNSTABLE_OFFSET_COMMIT.
+
+    A proof also times out if a follower stalls. Clients retry this error, whereas librdkafka passes NOT_COORDINATOR to the
+    application.
+    """
+    rows = [
+        _partition_error(row["partition_index"], row["error_code"] or ErrorCode.UNSTABLE_OFFSET_COMMIT)
+        for row in topic["partitions"]
+    ]
+    return {**topic, "partitions": rows}
 
 
 def _without_id(topic: Row) -> Row:
@@ -170,14 +187,14 @@ def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
 
 def _error_row(topic: Any, name: str, code: ErrorCode) -> Row:
     """Return a topic's entry in which every requested partition has the error `code` and no offset."""
-    rows = [
-        {
-            "partition_index": index,
-            "committed_offset": -1,
-            "committed_leader_epoch": -1,
-            "metadata": "",
-            "error_code": code,
-        }
-        for index in topic.partition_indexes
-    ]
-    return rejected_topic(topic, name, rows)
+    return rejected_topic(topic, name, (_partition_error(index, code) for index in topic.partition_indexes))
+
+
+def _partition_error(index: int, code: ErrorCode) -> Row:
+    return {
+        "partition_index": index,
+        "committed_offset": -1,
+        "committed_leader_epoch": -1,
+        "metadata": "",
+        "error_code": code,
+    }
