@@ -11,9 +11,11 @@ import random
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from tests.simulation import messages
 from tests.simulation.combined.compaction import draw_compacted_config
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.tiering import tiered_config
+from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import BROKERS, TopicPlan
 
 from strandline_broker.group.offsets import OffsetStore
@@ -23,6 +25,7 @@ from strandline_operator.controller.world import ANNOTATION_UNDELETE
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
+    from tests.simulation.client import SimClient
     from tests.simulation.seats import Seat
 
     from strandline_broker.group.outbox import Outbox
@@ -35,6 +38,7 @@ LOCAL_CONFIG = {
     "remote.storage.enable": "false",
     "internal.segment.bytes": "1500",
 }
+_GROUP = "reader-of-d"
 _POLL_S = 0.05
 _TRANSACTION_WAIT_S = 4.0
 _CONTROLLER_WAIT_S = 30.0
@@ -45,7 +49,7 @@ def _draw_deletion(rng: random.Random) -> dict[str, Any]:
 
     The step waits for a transaction with a record in `partition`, stalls its writer for `stall` seconds and deletes the
     Topic. After `hidden` seconds the Topic is applied again as `then` says. With `restart`, the writer's coordinator
-    restarts just before the writer resumes.
+    restarts just before the writer resumes. With `commit`, a group tries to commit an offset in the topic first.
     """
     hidden_s = rng.choice((rng.uniform(0, 0.5), rng.uniform(1, 5)))
     return {
@@ -56,7 +60,24 @@ def _draw_deletion(rng: random.Random) -> dict[str, Any]:
         "then": rng.choice(("undelete", "undelete", "recreate", "recreate", "nothing")),
         "partitions": rng.choice((1, 1, 2)),
         "restart": rng.random() < 0.25,
+        "commit": True,
     }
+
+
+async def _try_commit(client: SimClient) -> None:
+    """Try once to commit an offset in the deletable topic."""
+    with contextlib.suppress(ChannelClosed):
+        response = await client.ask_any(lambda cid, name: messages.find_coordinator(cid, name, _GROUP), 0.5)
+        error, coordinator = messages.read_coordinator(response)
+        if not error:
+            response = await client.ask(
+                coordinator,
+                lambda cid, name: messages.offset_commit(cid, name, _GROUP, -1, "", DELETABLE, {0: 0}),
+                0.5,
+            )
+            client.journal.count(
+                "offsets committed before a deletion", not messages.read_committed(response)[0]
+            )
 
 
 class Deletion(Feature):
@@ -75,6 +96,7 @@ class Deletion(Feature):
         super().__init__(world)
         self.journal.deletable.add(DELETABLE)
         self._lock = asyncio.Lock()
+        self._committer: SimClient | None = None
         self._partition_counts: dict[UUID, int] = {}
 
     @staticmethod
@@ -106,6 +128,10 @@ class Deletion(Feature):
 
     async def _delete_during_transaction(self, details: dict[str, Any]) -> None:
         async with self._lock, asyncio.TaskGroup() as tasks:
+            if details.get("commit"):
+                client = self._committer = self._committer or self.world.new_client(_GROUP, 0)
+                self.world.history.add_commit(_GROUP, (DELETABLE, 0), 0, client.loop.time())
+                await client.process.spawn(_try_commit(client))
             seat = await self._wait_for_writer(details["partition"])
             if seat is not None:
                 tasks.create_task(self._stall(seat, details["stall"], restart=details["restart"]))
