@@ -175,7 +175,7 @@ def _measure_truncations(directory: Path, layout: Layout) -> None:
     title = f"truncating an active segment of {log.end_offset:,} batches"
     with _timed(f"{title} without a snapshot"):
         log.truncate_to(log.end_offset - len(transaction))
-    log.memory_snapshots.refresh(log.producers, log.active, log.end_offset)
+    log.history.copies.refresh(log.producers, log.active, log.end_offset)
     copied_end = log.end_offset
     log.stage(memoryview(bytearray(commits.script_commit(0, _now_ms()).popitem()[1][0])), 0, _now_ms())
     log.commit()

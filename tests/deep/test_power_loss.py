@@ -22,7 +22,7 @@ from tests.harness.search import seeds
 from tests.virtual.sim_disk import SimDisk
 
 from strandline_broker.log import manager as manager_module
-from strandline_broker.log import producers, recovery
+from strandline_broker.log import recovery
 from strandline_broker.log.directory.catalog import Catalog
 from strandline_broker.log.directory.checkpoint_files import CheckpointFiles
 from strandline_broker.log.disk.changes import FileChanges
@@ -32,6 +32,7 @@ from strandline_broker.log.manager import LogManager
 from strandline_broker.log.producers import ProducerState
 from strandline_broker.log.segments.scan import iter_headers
 from strandline_broker.log.segments.segment import Segment
+from strandline_broker.log.state import producer_history
 
 SEEDS = seeds(int(os.environ.get("STRANDLINE_SEEDS", "300")), in_slice=150)
 SEEDS_PER_TEST = 50
@@ -235,7 +236,7 @@ def _keep_producers_of_failed_appends() -> ExitStack:
 
 def _forget_producers() -> ExitStack:
     """Recovery does not replay what no snapshot covers."""
-    return _break(producers, "replay", _nothing)
+    return _break(producer_history, "replay_segment", _nothing)
 
 
 def _inherit_checkpoints() -> ExitStack:

@@ -6,7 +6,7 @@ The id of a test ends with its seed. Add a seed that found a bug to tests/replay
 from __future__ import annotations
 
 import pytest
-from tests.harness.histories import archiver, controller, log, transactions, two_controllers
+from tests.harness.histories import archiver, controller, log, producers, transactions, two_controllers
 from tests.harness.mutation.patching import patched
 from tests.harness.search import seeds
 from tests.simulation.combined.mutants import overlook_changes
@@ -30,6 +30,11 @@ def test_a_full_disk_loses_nothing(seed):
 @pytest.mark.parametrize("seed", seeds(40, in_slice=15))
 def test_read_committed_from_every_offset(seed):
     transactions.check_read_committed(seed)
+
+
+@pytest.mark.parametrize("seed", seeds(300, in_slice=30))
+def test_a_tiered_log_has_the_producer_state_of_a_full_replay(seed):
+    producers.check_producer_history(seed)
 
 
 @pytest.mark.parametrize("seed", seeds(40, in_slice=15))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.crash.power_loss import run_seed
-from tests.harness.histories import archiver, controller, log, transactions, two_controllers
+from tests.harness.histories import archiver, controller, log, producers, transactions, two_controllers
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
@@ -25,6 +25,11 @@ def test_a_full_disk_loses_nothing(seed):
 @pytest.mark.parametrize("seed", [0, 1, 2])
 def test_read_committed_from_every_offset(seed):
     transactions.check_read_committed(seed)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 5, 7, 9, 11, 26, 33, 51])
+def test_a_tiered_log_has_the_producer_state_of_a_full_replay(seed):
+    producers.check_producer_history(seed)
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2])

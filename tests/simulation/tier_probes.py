@@ -62,9 +62,10 @@ class TierProbes(PartitionProbe):
         """Watch all logs of this process's brokers."""
         remove_first = retention._remove_first
 
-        def watched_remove_first(log: Log, count: int) -> int:
+        def watched_remove_first(log: Log, count: int, *, is_urgent: bool) -> int:
+            log.check_producer_history()
             self._gives_up(log, log.segments[count].base_offset)
-            return remove_first(log, count)
+            return remove_first(log, count, is_urgent=is_urgent)
 
         few_entries = partial(Context, tail_entries=TAIL_ENTRIES, page_entries=PAGE_ENTRIES)
         patches = [(archiver, "Context", few_entries), (retention, "_remove_first", watched_remove_first)]

@@ -65,12 +65,10 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
     ProducerState,
-    entries_to_carry_over,
-    load_producers,
+    note_batch,
     note_control_batch,
 )
 from strandline_broker.log.producers import encode as encode_snapshot
-from strandline_broker.log.producers import replay as replay_batches
 from strandline_broker.log.recovery import RecoveryReport, load_log
 from strandline_broker.log.segments.lookup import OffsetAt, find_first_record, find_latest_record
 from strandline_broker.log.segments.scan import CorruptBatch
@@ -87,6 +85,7 @@ from strandline_broker.log.state.boundaries import Boundaries
 from strandline_broker.log.state.checkpoints import encode_epochs
 from strandline_broker.log.state.compaction_history import CompactionHistory
 from strandline_broker.log.state.evidence import LastRun
+from strandline_broker.log.state.producer_history import ProducerHistory
 from strandline_broker.log.state.small_files import EPOCHS
 from strandline_broker.log.state.snapshot_files import SnapshotFiles
 from strandline_broker.log.state.transactions import ALL_SETTLED, DamagedIndex
@@ -113,7 +112,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.producers import ProducerEntry, ReplayGap, Verification
     from strandline_broker.log.state.boundaries import LogTier
     from strandline_broker.log.state.epochs import LeaderEpochs
-    from strandline_broker.log.state.memory_snapshots import MemorySnapshots
     from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
 
@@ -276,9 +274,9 @@ class Log:
         "epochs",
         "failed",
         "files",
+        "history",
         "in_background",
         "keeper",
-        "memory_snapshots",
         "now_ms",
         "on_written",
         "pause_count",
@@ -287,7 +285,6 @@ class Log:
         "request_sync",
         "segments",
         "small_files_lock",
-        "snapshots",
         "spares",
         "staged",
         "sync_round",
@@ -317,7 +314,9 @@ class Log:
         self.in_background: Callable[[Callable[[], None]], object] = services.in_background
         self.request_sync: Callable[[Log], object] = services.request_sync
         self.changes = FileChanges(lambda error: self.fail(f"a file change failed: {error}"))
-        self.snapshots = SnapshotFiles(self.disk, self.changes, directory, lambda: bool(self.failed))
+        self.history = ProducerHistory(
+            SnapshotFiles(self.disk, self.changes, directory, lambda: bool(self.failed))
+        )
         self.spares: Spares | None = services.spares
         self.on_written: Callable[[], object] = lambda: None
         """Called when a step has advanced `written_end`."""
@@ -389,6 +388,7 @@ class Log:
             self.directory,
             self._config,
             self.producers,
+            history=self.history,
             now_ms=now_ms,
             last_run=last_run,
             names_synced=names_synced,
@@ -403,8 +403,6 @@ class Log:
         )
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
-        self.snapshots.reset(loaded.snapshots)
-        self.memory_snapshots: MemorySnapshots = loaded.memory_snapshots
         self.boundaries = Boundaries(
             self.disk,
             self.changes,
@@ -476,6 +474,16 @@ class Log:
     def tier(self) -> LogTier | None:
         """The state of a tiered log, or None."""
         return self.boundaries.tier
+
+    @property
+    def snapshots(self) -> SnapshotFiles:
+        """The producer snapshots on the disk."""
+        return self.history.snapshots
+
+    def check_producer_history(self) -> None:
+        """Assert that a tiered log has the producer state at its first segment (see `ProducerHistory.check`)."""
+        if self.tier is not None:
+            self.history.check(self.segments[0].base_offset, self.tier.log_start)
 
     @property
     def last_epoch(self) -> int:
@@ -853,17 +861,36 @@ class Log:
             self._token.copy(staged, self._staged_bytes)
         self._staged_bytes = 0
         self._active_dirty = True
-        # If the log rolled just before these batches, capture the producer state without them, which is the state at the
-        # end of the sealed segment. The upload of that segment needs it, and would otherwise replay the segment.
-        snapshot_at_roll = None
-        if self.active is not active and self.active.base_offset == self.end_offset:
-            snapshot_at_roll = (self.end_offset, encode_snapshot(self.producers.settled_entries()))
+        snapshots_at_rolls: dict[int, bytes] | None = None
+        if self.active is not active:
+            snapshots_at_rolls = self._encode_states_at(self._bases[segment_count:], staged)
         self.end_offset = self.producers.map_end_offset = self._next_offset
         self.producers.settle()
         if self.producers.first_unstable_offset != ALL_SETTLED:
             self._index_aborted()
         if len(self.segments) != segment_count:
-            self.take_snapshot(self.segments[segment_count].base_offset, snapshot_at_roll)
+            self.take_snapshot(self.segments[segment_count].base_offset, snapshots_at_rolls)
+
+    def _encode_states_at(self, offsets: list[int], staged: list[Batch]) -> dict[int, bytes]:
+        """Return the producer snapshot at each of the ascending `offsets`, at which the unsettled batches have rolled.
+
+        The upload and the offloading of a sealed segment need the state at its end, and would otherwise replay it.
+        """
+        entries = self.producers.settled_entries()
+        if offsets == [self.end_offset]:
+            return {self.end_offset: encode_snapshot(entries)}
+        producers = ProducerState(max_producers=self.producers.max_producers)
+        producers.load(entries, self.end_offset)
+        snapshots: dict[int, bytes] = {}
+        for batch, base_offset, _, _, _ in staged:
+            next_roll = offsets[len(snapshots)]
+            if base_offset >= next_roll:
+                snapshots[next_roll] = encode_snapshot(producers)
+                if len(snapshots) == len(offsets):
+                    break
+            view = memoryview(batch)
+            note_batch(producers, read_header(view), view)
+        return snapshots
 
     def _index_aborted(self) -> None:
         """Add each newly aborted transaction to the index of the segment that holds its marker."""
@@ -1041,12 +1068,12 @@ class Log:
             return False
         return self.roll(now_ms)
 
-    def take_snapshot(self, roll_offset: int = LONG_MAX, earlier: tuple[int, bytes] | None = None) -> None:
+    def take_snapshot(self, roll_offset: int = LONG_MAX, earlier: dict[int, bytes] | None = None) -> None:
         """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery.
 
         This also retries failed index writes and schedules the sync of the written files. Until that sync completes, the
         recovery point stays at or below `roll_offset`, the end of the oldest segment that the caller has just sealed.
-        `earlier` is the offset and content of a snapshot to write instead of the one at the log end.
+        `earlier` has the snapshots, by ascending offset, to write instead of the one at the log end.
         """
         self._sealing = [
             segment for segment in self._sealing if segment.has_unwritten_index and segment in self.segments
@@ -1057,22 +1084,22 @@ class Log:
                 self._companions += files
                 roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
-        offset = self.end_offset
-        data: bytes | None = None
-        if earlier is not None:
-            offset, data = earlier
         self.producers.end_deleted_gaps(self.start_offset)
-        # After a restart, a snapshot of an incomplete state would pass for a complete one.
-        if not self.replay_gaps and self.snapshots.are_all_below(offset):
-            if data is None:
-                data = encode_snapshot(self.producers)
-            uploaded_end = -1 if self.tier is None else max(self.append_times.uploaded_end, self.start_offset)
+        offsets = [self.end_offset] if earlier is None else list(earlier)
+        for offset in offsets:
+            # After a restart, a snapshot of an incomplete state would pass for a complete one.
+            if self.replay_gaps or not self.snapshots.are_all_below(offset):
+                continue
+            data = encode_snapshot(self.producers) if earlier is None else earlier[offset]
             snapshot_file = self.snapshots.write(
-                offset, data, self.transaction_check(), uploaded_end=uploaded_end
+                offset, data, self.transaction_check(), self._tiered_segments
             )
             if snapshot_file is not None:
                 self._companions.append(snapshot_file)
         self._sync_companions(min(roll_offset, self.end_offset))
+
+    def _tiered_segments(self) -> list[Segment]:
+        return [] if self.tier is None else self.segments
 
     def sync_indexes(self, segment: Segment) -> None:
         """Schedule a sync of the offset index and the time index of a segment, which were rebuilt."""
@@ -1100,15 +1127,16 @@ class Log:
         assert not self.staged, "batches are staged"
         previous, gaps = self.producers, self.replay_gaps
         offset = min([offset, *(gap.first_offset for gap in gaps)])
-        offloaded = self._producers_to_carry_over(offset)
-        self.snapshots.remove_above(offset)
-        self.memory_snapshots.clear()
-        self.producers = ProducerState(
-            expiration_ms=previous.expiration_ms, max_producers=previous.max_producers
-        )
-        self.producers.settle_transactions(high_watermark)
         try:
-            replayed_aborts = self._load_producers(offloaded)
+            self.producers = self.history.repair(
+                previous,
+                self.segments,
+                offset,
+                high_watermark=high_watermark,
+                compacted_below=self.compaction.offsets.compacted_below,
+            )
+            self.producers.end_deleted_gaps(self.start_offset)
+            replayed_aborts = self.producers.take_aborted()
             if gaps:
                 aborted = [entry for entry in replayed_aborts if entry.last_offset >= offset]
                 # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
@@ -1121,42 +1149,6 @@ class Log:
                 previous.note_gap(offset, self.end_offset)
             raise
         self.producers.settle_transactions(high_watermark)
-        if offloaded and self._are_indexed(replayed_aborts):
-            # A removed snapshot may have the new one's name. Until its file is gone, a truncation could load it.
-            self.changes.after(self._take_snapshot_if_idle)
-
-    def _take_snapshot_if_idle(self) -> None:
-        if not self.failed and not self.staged:
-            self.take_snapshot()
-
-    def _are_indexed(self, replayed_aborts: list[AbortedTransaction]) -> bool:
-        """Return whether the transaction indexes agree with the aborts of a replay from the first segment.
-
-        They can differ between a repair and its verification. A snapshot would then keep recovery from correcting them.
-        """
-        try:
-            indexed_aborts = self.aborted_transactions(self.start_offset, ALL_SETTLED)
-        except KafkaError:
-            return False
-        by_marker = {entry.last_offset: entry for entry in indexed_aborts}
-        for replayed in replayed_aborts:
-            if replayed.last_offset < self.start_offset:
-                continue
-            indexed = by_marker.get(replayed.last_offset)
-            if indexed is None:
-                return False
-            # The replay cannot find a first batch that is offloaded.
-            began_locally = indexed.first_offset >= self.segments[0].base_offset
-            if began_locally and indexed.first_offset != replayed.first_offset:
-                return False
-        return True
-
-    def _producers_to_carry_over(self, offset: int) -> list[ProducerEntry]:
-        """Return the producers of offloaded batches, if they would be lost with the snapshots above `offset`."""
-        first_offset = self.segments[0].base_offset
-        if self.tier is None or any(first_offset <= snapshot <= offset for snapshot in self.snapshots):
-            return []
-        return entries_to_carry_over(self.producers, first_offset, self.compaction.offsets.compacted_below)
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1499,56 +1491,13 @@ class Log:
         active.next_offset = max(active.next_offset, self.boundaries.wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
-        self._truncate_producers()
+        self.history.truncate(self.producers, self.segments, self.compaction.offsets.compacted_below)
+        self.producers.end_deleted_gaps(self.start_offset)
+        self.producers.take_aborted()  # The indexes have them already.
         self.record_abort_counts()
         self._active_dirty = True
         self.dirty_directories.add(self.directory)
         self.sync()
-
-    def _truncate_producers(self) -> None:
-        """Drop the snapshots above the log end, and rebuild the producer state at that end. Raises DiskError."""
-        active, end = self.active, self.end_offset
-        offloaded = self._producers_to_carry_over(end)
-        self.snapshots.remove_above(end)
-        # The replay below begins at the newest snapshot, so it cannot find the gaps before that snapshot. Recovery may
-        # have found such gaps when it rebuilt a transaction index, so carry them over.
-        newest_snapshot = self.snapshots.offsets[-1] if self.snapshots.offsets else 0
-        earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
-        if offloaded or self.replay_gaps:
-            self.memory_snapshots.clear()
-        recent = self.memory_snapshots.truncate(active, self.producers.committed_end)
-        if recent is not None and recent.offset > newest_snapshot:
-            self._load_recent_producers(recent.entries, recent.offset)
-            return
-        replayed_aborts = self._load_producers(offloaded)
-        if earlier_gaps:
-            self.producers.add_earlier_gaps(earlier_gaps)
-        if offloaded and self._are_indexed(replayed_aborts):
-            self.take_snapshot()
-
-    def _load_recent_producers(self, entries: list[ProducerEntry], offset: int) -> None:
-        """Load the producer state from a copy at `offset` in the active segment, and the batches after it."""
-        producers = self.producers
-        producers.load(entries, offset)
-        if offset < self.end_offset:
-            replay_batches(producers, self.segments, offset, self.end_offset)
-            producers.end_deleted_gaps(self.start_offset)
-        producers.map_end_offset = self.end_offset
-        producers.take_aborted()  # The segment's index has them already.
-
-    def _load_producers(self, offloaded: list[ProducerEntry]) -> list[AbortedTransaction]:
-        """Load the producer state, and return the replayed aborts, which the indexes normally have already."""
-        kept_snapshots = load_producers(
-            self.producers,
-            self.segments,
-            self.snapshots.offsets,
-            self.start_offset,
-            self.end_offset,
-            self.snapshots.remove_file,
-            offloaded=offloaded,
-        )
-        self.snapshots.reset(kept_snapshots)
-        return self.producers.take_aborted()
 
     def reset_to(
         self, offset: int, epochs: Iterable[tuple[int, int]] = (), producers: Iterable[ProducerEntry] = ()
@@ -1609,6 +1558,7 @@ class Log:
         reset again.
         """
         if not epochs and not producers:
+            self.snapshots.note_lost(offset)
             return
         self.producers.load(producers, offset)
         self.snapshots.write_required(offset, encode_snapshot(self.producers))

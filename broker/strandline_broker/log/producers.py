@@ -36,6 +36,7 @@ Markers are validated too:
 
 After a restart or a truncation, the state is rebuilt by a *replay*, which reads the log's batches in order. A damaged range
 that a replay must skip is a *gap*. A gap is *awaited* while `read_committed` consumers are held back for its repair.
+`state/producer_history.py` decides where a replay starts.
 
 Snapshots save recovery from replaying the whole log. `<offset, 20 digits>.snapshot` holds the state below that offset, and
 only the batches after the newest snapshot are replayed. The format is Kafka's (`ProducerSnapshot.json`, version 1, not
@@ -62,7 +63,6 @@ from __future__ import annotations
 
 import logging
 import struct
-from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heapreplace
@@ -85,13 +85,13 @@ from strandline_broker.wire.batch import (
     NO_SEQUENCE,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
+    crc_ok,
     iter_records,
     read_end_txn_marker,
 )
 
 if TYPE_CHECKING:
     from strandline_broker.log.segments.segment import Segment
-    from strandline_broker.seams.disk import Disk
     from strandline_broker.wire.batch import BatchHeader, HeaderFields
 
 logger = logging.getLogger(__name__)
@@ -105,6 +105,8 @@ MAX_ALL_PRODUCERS: Final = 1_000_000
 MAX_VERIFICATIONS: Final = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 NO_OFFSET: Final = -1
+_MARKER_LENGTH: Final = 66
+"""The length field of a batch with a transaction marker."""
 _EVICTION_WARNING: Final = "some are evicted, so their retries may write duplicates"
 
 
@@ -599,11 +601,17 @@ class ProducerState:
             for entry in self.open_transactions():
                 # The marker may have been in the gap only if the producer's last batch precedes the gap.
                 if entry.batches and entry.last_offset < gap.first_offset:
-                    self._transactions.forget(entry.txn_first_offset)
-                    self._entries[entry.producer_id] = entry.without_transaction()
+                    self.forget_transaction(entry)
         if self.awaits_gaps:
             remaining = [gap.first_offset for gap in self.replay_gaps if gap.end_offset > start_offset]
             self._awaited_from = min(remaining, default=ALL_SETTLED)
+        self._update_unstable_offset()
+
+    def forget_transaction(self, entry: ProducerEntry) -> None:
+        """Drop a producer's open transaction, because its marker is no longer in the log."""
+        assert self._transactions is not None
+        self._transactions.forget(entry.txn_first_offset)
+        self._entries[entry.producer_id] = entry.without_transaction()
         self._update_unstable_offset()
 
     def settled_entries(self) -> list[ProducerEntry]:
@@ -711,7 +719,7 @@ def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) 
 
 
 SNAPSHOTS_KEPT: Final = 16
-"""The number of snapshots that a log keeps. With that many, older ones may have been deleted."""
+"""The number of recent snapshots that every log keeps. A tiered log also keeps those of its older segments."""
 
 
 def snapshot_path(directory: str, offset: int) -> str:
@@ -719,197 +727,76 @@ def snapshot_path(directory: str, offset: int) -> str:
     return f"{directory}/{file_name(offset, SNAPSHOT_SUFFIX)}"
 
 
-def entries_below(entries: Iterable[ProducerEntry], offset: int) -> list[ProducerEntry]:
-    """Return what the `entries` of a later snapshot know of the batches below `offset`.
-
-    A replay from `offset` starts with the result, because it cannot find the producers that have been idle since.
-    """
-    earlier_entries = []
-    for entry in entries:
-        batches = tuple(batch for batch in entry.batches if batch.last_offset < offset)
-        if not batches:
-            continue
-        txn_first_offset = entry.txn_first_offset if entry.txn_first_offset < offset else NO_OFFSET
-        earlier_entries.append(
-            ProducerEntry(
-                entry.producer_id,
-                entry.epoch,
-                batches,
-                entry.last_timestamp,
-                entry.coordinator_epoch,
-                txn_first_offset,
-            )
-        )
-    return earlier_entries
-
-
-def read_offloaded_entries(first_segment: Segment, snapshots: list[int]) -> list[ProducerEntry]:
-    """Return the `entries_below` a log's first segment, from the oldest usable snapshot. Raises DiskError."""
-    for offset in snapshots:
-        if offset < first_segment.base_offset:
-            continue
-        try:
-            entries = decode(first_segment.disk.read_bytes(snapshot_path(first_segment.directory, offset)))
-        except (FileNotFoundError, CorruptSnapshot):
-            continue  # the scrub reports and replaces the file
-        return entries_below(entries, first_segment.base_offset)
-    return []
-
-
-def entries_to_carry_over(producers: ProducerState, offset: int, compacted_below: int) -> list[ProducerEntry]:
-    """Return the `entries_below` the first segment at `offset` that a replay from there can bring up to date.
-
-    A producer is omitted if a later batch may be in an offloaded gap, or may have been removed by compaction. Its
-    outdated entry would reject valid sequences, or keep a finished transaction open.
-    """
-    offloaded_gaps = [gap for gap in producers.replay_gaps if gap.first_offset < offset]
-    complete_from = max((gap.end_offset for gap in offloaded_gaps), default=0)
-    uncompacted = [
-        entry
-        for entry in producers
-        if not any(offset <= batch.last_offset < compacted_below for batch in entry.batches)
-    ]
-    return [entry for entry in entries_below(uncompacted, offset) if entry.last_offset >= complete_from]
-
-
-def load_producers(
+def replay_segment(
     producers: ProducerState,
-    segments: list[Segment],
-    snapshots: list[int],
-    start_offset: int,
-    end_offset: int,
-    remove_snapshot: Callable[[int], None],
-    *,
-    offloaded: Iterable[ProducerEntry] = (),
-    at_high_watermark: Callable[[ProducerState, Segment, int], None] | None = None,
-) -> list[int]:
-    """Load `producers` from the newest readable snapshot and the batches after it. Return the remaining snapshots.
-
-    Batches below the log start are replayed while they still exist, so a producer whose last batches were deleted keeps its
-    sequence. A snapshot below the first segment is dropped, and its producers become unknown. It misses deleted batches, so
-    it would cause valid sequences to be rejected.
-
-    `offloaded` is the state below the first segment. The replay starts with it if no snapshot is readable. See `replay` for
-    `at_high_watermark`.
-    """
-    candidates = list(snapshots)
-    # Valid snapshots that are too new to load from. They stay on the disk.
-    skipped: list[int] = []
-    newest_entries: list[ProducerEntry] = []
-    directory = segments[0].directory
-    disk: Disk = segments[0].disk
-    replay_from = segments[0].base_offset
-    producers.load(offloaded, start_offset)
-    while candidates:
-        offset = candidates[-1]
-        try:
-            if offset < replay_from:
-                raise CorruptSnapshot(f"the log starts at {replay_from}")
-            entries = decode(disk.read_bytes(snapshot_path(directory, offset)))
-        except (FileNotFoundError, CorruptSnapshot) as error:
-            logger.warning("%s/%d: dropping the producer snapshot: %s", directory, offset, error)
-            remove_snapshot(candidates.pop())
-            continue
-        # A snapshot shows a transaction with a marker as finished, even if the marker is above the high watermark and
-        # consumers must still wait for it. Only a replay of the marker restores that. So if the snapshot is above the high
-        # watermark and any of its producers has had a marker, start from an earlier one.
-        may_hide_unsettled = offset > producers.committed_end and any(
-            entry.coordinator_epoch >= 0 for entry in entries
-        )
-        # The oldest snapshot of a full set is used anyway. Without it, the whole log would be replayed.
-        can_start_earlier = len(candidates) > 1 or len(snapshots) < SNAPSHOTS_KEPT
-        # A snapshot at the first segment has no earlier batch to replay, and is the only state of offloaded batches.
-        if may_hide_unsettled and can_start_earlier and offset > replay_from:
-            if not skipped:
-                newest_entries = entries
-            skipped.insert(0, candidates.pop())
-            # There may be no earlier snapshot. If there is one, it replaces these entries.
-            producers.load(entries_below(entries, replay_from), start_offset)
-            continue
-        producers.load(entries, offset)
-        replay_from = offset
-        break
-    if skipped:
-        replay_from = _replay_unsettled_markers(producers, segments, replay_from, skipped[-1], newest_entries)
-    if replay_from < end_offset:
-        replay(producers, segments, replay_from, end_offset, at_high_watermark)
-        producers.end_deleted_gaps(start_offset)
-    producers.map_end_offset = end_offset
-    return candidates + skipped
-
-
-def _replay_unsettled_markers(
-    producers: ProducerState,
-    segments: list[Segment],
-    start_offset: int,
-    snapshot_offset: int,
-    snapshot: list[ProducerEntry],
-) -> int:
-    """Advance `producers` from `start_offset` to a later snapshot, and return the offset that the state has reached.
-
-    The replay supplies only the transactions that wait for the high watermark. All else comes from the snapshot, because
-    compaction may have removed batches and markers since it was taken.
-
-    If the range is damaged, the state stays at `start_offset`. The caller's replay then records the gaps, and holds back
-    the transactions whose markers may be in them.
-    """
-    initial_entries = list(producers)
-    replay(producers, segments, start_offset, snapshot_offset)
-    if producers.replay_gaps:
-        producers.load(initial_entries, start_offset)
-        return start_offset
-    producers.load_keeping_ended(snapshot, snapshot_offset)
-    return snapshot_offset
-
-
-def replay(
-    producers: ProducerState,
-    segments: list[Segment],
+    segment: Segment,
+    headers: Iterable[tuple[int, BatchHeader]],
     start_offset: int,
     end_offset: int,
     at_high_watermark: Callable[[ProducerState, Segment, int], None] | None = None,
 ) -> None:
-    """Replay the batches in `[start_offset, end_offset)`. After a corrupt header, the rest of the segment is a gap.
+    """Replay the batches that begin in `[start_offset, end_offset)`. `headers` yields their positions and headers.
 
-    If a batch begins at the high watermark, `at_high_watermark` gets the state before it, its segment and its position.
+    After a corrupt header, the rest of the segment is a gap. If a batch begins at the high watermark, `at_high_watermark`
+    gets the state before it, its segment and its position.
     """
-    first_index = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
-    for segment in segments[first_index:]:
-        segment.was_replayed = True
-        # The damaged offsets within the replayed range, as (first offset, end offset).
-        gaps = [
-            (damaged.first_offset, damaged.end_offset)
-            for damaged in segment.damage
-            if damaged.end_offset > max(start_offset, damaged.first_offset)
-            and damaged.first_offset < end_offset
-        ]
-        replayed_end = max(start_offset, segment.base_offset)
-        try:
-            for position, header in segment.intact_headers(segment.position_of(start_offset)):
-                if header.base_offset >= end_offset:
-                    break
-                # Record each gap in offset order, because `note_gap` notes which transactions are open there.
-                while gaps and gaps[0][0] < header.base_offset:
-                    producers.note_gap(*gaps.pop(0))
-                if at_high_watermark is not None and header.base_offset == producers.committed_end:
-                    at_high_watermark(producers, segment, position)
-                note_batch(producers, segment, position, header)
-                replayed_end = header.next_offset
-        except CorruptBatch as error:
-            logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
-            unread_from = min(replayed_end, segment.next_offset - 1)
-            gaps = sorted([*gaps, (unread_from, segment.next_offset)])
-        for gap in gaps:
-            producers.note_gap(*gap)
+    # The damaged offsets within the replayed range, as (first offset, end offset).
+    gaps = [
+        (damaged.first_offset, damaged.end_offset)
+        for damaged in segment.damage
+        if damaged.end_offset > max(start_offset, damaged.first_offset) and damaged.first_offset < end_offset
+    ]
+    replayed_end = max(start_offset, segment.base_offset)
+    # Once the range has begun, a lower offset is damaged, and its batch still belongs to the range.
+    has_begun = start_offset <= segment.base_offset
+    try:
+        for position, header in headers:
+            if header.base_offset >= end_offset:
+                break
+            if not has_begun and header.base_offset < start_offset:
+                continue
+            has_begun = True
+            # Record each gap in offset order, because `note_gap` notes which transactions are open there.
+            while gaps and gaps[0][0] < header.base_offset:
+                producers.note_gap(*gaps.pop(0))
+            if at_high_watermark is not None and header.base_offset == producers.committed_end:
+                at_high_watermark(producers, segment, position)
+            _note_stored_batch(producers, segment, position, header)
+            replayed_end = header.next_offset
+    except CorruptBatch as error:
+        logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
+        unread_from = min(replayed_end, segment.next_offset - 1)
+        gaps = sorted([*gaps, (unread_from, segment.next_offset)])
+    for gap in gaps:
+        producers.note_gap(*gap)
     producers.settle()
 
 
-def note_batch(producers: ProducerState, segment: Segment, position: int, header: BatchHeader) -> None:
-    """Record one batch of a segment in `producers`."""
+def _note_stored_batch(
+    producers: ProducerState, segment: Segment, position: int, header: BatchHeader
+) -> None:
+    """Record one batch. A marker with a wrong checksum is a gap, because one bit turns an abort into a commit."""
+    # The control flag itself may be damaged, so a transactional batch of a marker's length is verified too.
+    resembles_marker = header.attributes & TRANSACTIONAL_FLAG != 0 and header.length == _MARKER_LENGTH
+    if header.attributes & CONTROL_FLAG or (resembles_marker and header.base_sequence == NO_SEQUENCE):
+        batch = memoryview(segment.file.pread(header.size, position))
+        if len(batch) == header.size and crc_ok(batch):
+            note_batch(producers, header, batch)
+        else:
+            logger.warning(
+                "%s: the marker at offset %d has a wrong checksum", segment.path, header.base_offset
+            )
+            producers.note_gap(header.base_offset, header.base_offset + 1)
+    elif header.producer_id >= 0:
+        producers.note_header(header)
+
+
+def note_batch(producers: ProducerState, header: BatchHeader, batch: memoryview) -> None:
+    """Record an intact batch of any kind."""
     if header.producer_id < 0:
         return
     if header.is_control:
-        note_control_batch(producers, header, segment.file.pread(header.size, position))
+        note_control_batch(producers, header, batch)
     else:
         producers.note_header(header)
 

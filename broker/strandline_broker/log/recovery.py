@@ -58,14 +58,13 @@ from strandline_broker.log.names import (
     file_name,
     split_name,
 )
-from strandline_broker.log.producers import ProducerState, load_producers, read_offloaded_entries
+from strandline_broker.log.producers import ProducerState, snapshot_path
 from strandline_broker.log.segments.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segments.segment import MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.state.abort_counts import first_incomplete
 from strandline_broker.log.state.epoch_check import is_contradicted
 from strandline_broker.log.state.epochs import LeaderEpochs
 from strandline_broker.log.state.evidence import decide, read_evidence
-from strandline_broker.log.state.memory_snapshots import MemorySnapshots
 from strandline_broker.log.state.small_files import ABORT_COUNTS, EPOCHS, FileState
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 
@@ -76,6 +75,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.disk.changes import FileChanges
     from strandline_broker.log.disk.files import FileCache
     from strandline_broker.log.state.evidence import Decision, Evidence, LastRun
+    from strandline_broker.log.state.producer_history import ProducerHistory
     from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
     from strandline_broker.wire.batch import BatchHeader
@@ -118,9 +118,6 @@ class LoadedLog:
 
     segments: list[Segment]
     epochs: LeaderEpochs
-    snapshots: list[int]
-    """The offsets of the producer snapshots, in ascending order."""
-    memory_snapshots: MemorySnapshots
     evidence: Evidence
     """What the log's small files contained, such as its start offset and its leader epochs."""
     decision: Decision
@@ -145,6 +142,7 @@ def load_log(
     config: LogConfig,
     producers: ProducerState,
     *,
+    history: ProducerHistory,
     now_ms: int,
     last_run: LastRun,
     names_synced: bool,
@@ -166,7 +164,9 @@ def load_log(
     decision = decide(evidence)
     for warning in decision.warnings:
         logger.warning("%s: %s", directory, warning)
-    loader = _Loader(files, changes, directory, config, now_ms, evidence=evidence, decision=decision)
+    loader = _Loader(
+        files, changes, directory, config, now_ms, history=history, evidence=evidence, decision=decision
+    )
     return loader.load(producers, names_changed=has_swapped, names_synced=names_synced)
 
 
@@ -181,6 +181,7 @@ class _Loader:
         config: LogConfig,
         now_ms: int,
         *,
+        history: ProducerHistory,
         evidence: Evidence,
         decision: Decision,
     ) -> None:
@@ -190,6 +191,7 @@ class _Loader:
         self.directory = directory
         self.config = config
         self.now_ms = now_ms
+        self.history = history
         self.evidence = evidence
         self.decision = decision
         self.report = RecoveryReport(evidence.last_run.clean, evidence.last_run.recovery_point)
@@ -241,16 +243,7 @@ class _Loader:
         # point can lag behind that offset after a reset. A reset stores its start only after removing the old snapshots.
         stored_start = self.evidence.local_start.value or 0
         self._drop_snapshots_above(max(known_end, min(stored_start, self.segments[0].base_offset)))
-        memory_snapshots = MemorySnapshots()
-        self.snapshots = load_producers(
-            producers,
-            self.segments,
-            self.snapshots,
-            start_offset,
-            end_offset,
-            self._remove_snapshot,
-            at_high_watermark=memory_snapshots.copy_at_high_watermark,
-        )
+        self._load_producers(producers, is_volume_synced=names_synced)
         self._load_transactions(producers)
         if is_new or self.names_changed:
             self._sync_names()
@@ -266,13 +259,23 @@ class _Loader:
         return LoadedLog(
             self.segments,
             epochs,
-            self.snapshots,
-            memory_snapshots,
             self.evidence,
             self.decision,
             self.report,
             names_dirty,
         )
+
+    def _load_producers(self, producers: ProducerState, *, is_volume_synced: bool) -> None:
+        """Hand the snapshots over to the log's history, which loads `producers` and removes the unusable files."""
+        self.history.recover(producers, self.segments, self.snapshots)
+        producers.end_deleted_gaps(self.start_offset)
+        if self.snapshots != self.history.snapshots.offsets:
+            self.snapshots = list(self.history.snapshots)
+            self.names_changed = True
+        recovery_point = self.report.recovery_point
+        if recovery_point in self.snapshots and not (self.report.clean or is_volume_synced):
+            # A killed process may not have synced this snapshot, on which a later offloading relies.
+            ClosedFile(self.disk, snapshot_path(self.directory, recovery_point)).datasync()
 
     def _open_segments(self) -> None:
         """Find the end of the listed segments, and make them begin at the log start. At least one segment remains."""
@@ -510,35 +513,15 @@ class _Loader:
         is_synced = self.report.clean or self.snapshots[-1] < self.report.recovery_point
         if is_synced and self.first_unindexed >= self.snapshots[-1]:
             return producers
-        first_offset = self.segments[0].base_offset
-        earlier_snapshots = [
-            offset for offset in self.snapshots[:-1] if first_offset <= offset <= self.first_unindexed
-        ]
-        load_producers(
-            producers,
-            self.segments,
-            earlier_snapshots,
-            first_offset,
-            self.snapshots[-1],
-            lambda _: None,
-            offloaded=read_offloaded_entries(self.segments[0], self.snapshots),
-        )
-        return producers
+        base = self.history.base_at(self.segments, min(self.first_unindexed, self.snapshots[-1] - 1))
+        return self.history.state_at(self.segments, self.snapshots[-1], base)
 
     def _rebuild_transactions(self, segment_index: int) -> None:
         """Rebuild the corrupt transaction index of a segment by replaying its batches."""
         segment = self.segments[segment_index]
         logger.warning("%s: the transaction index is corrupt, rebuilding it", segment.path)
-        producers = ProducerState()
-        load_producers(
-            producers,
-            self.segments[: segment_index + 1],
-            [offset for offset in self.snapshots if offset <= segment.base_offset],
-            segment.base_offset,
-            segment.next_offset,
-            lambda _: None,
-            offloaded=read_offloaded_entries(self.segments[0], self.snapshots),
-        )
+        base = self.history.base_at(self.segments, segment.base_offset)
+        producers = self.history.state_at(self.segments, segment.next_offset, base)
         aborted = [
             transaction
             for transaction in producers.take_aborted()

@@ -24,5 +24,5 @@ async def test_a_log_has_a_copy_ten_seconds_after_it_has_grown(tmp_path):
             )
         await asyncio.sleep(10)
         log = broker.replicas.by_key["orders"].partitions[0].log
-        copy = log.memory_snapshots.truncate(log.active, log.end_offset)
+        copy = log.history.copies.truncate(log.active, log.end_offset)
         assert (copy.offset, [entry.last_sequence for entry in copy.entries]) == (2, [1])

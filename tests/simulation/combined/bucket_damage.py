@@ -134,10 +134,10 @@ class BucketDamage(Feature):
         """Watch local retention. Objects are damaged right after their upload, so none may skip its last check."""
         remove_first = retention._remove_first
 
-        def watched(log: Log, count: int) -> int:
+        def watched(log: Log, count: int, *, is_urgent: bool) -> int:
             if log.directory.rpartition("/")[2] == f"{KEPT}-0" and log.tier is not None:
                 self._check_deletion(log.segments[count].base_offset, log.tier.log_start)
-            return remove_first(log, count)
+            return remove_first(log, count, is_urgent=is_urgent)
 
         return [(retention, "_remove_first", watched), (scrub, "FRESH_S", 0.0), *self._misreads.patches()]
 

@@ -30,6 +30,9 @@ be offloaded early.
 **The last check.** A local copy is deleted only after the leader has checked its object once more (`_checked_segments`).
 `make_room` and `free_inodes` never wait for that check. They request it, and their callers try again or skip it.
 
+**The producer snapshot** at the new start precedes an offloading (`start_snapshot.py`). If it must be rebuilt, a later call
+deletes the segments. An *urgent* deletion, which frees a nearly full volume or removes damage, never waits for that.
+
 **Pace.** Segments leave the log only when a thread has synced the new log start. These syncs compete with those of
 producers, so `LocalRetention` handles one log at a time and then pauses for `PAUSE_FACTOR` times as long as the log took.
 
@@ -51,6 +54,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.housekeeping.fragmentation import small_below_bytes
 from strandline_broker.log.housekeeping.sealing import seal_if_released
+from strandline_broker.log.housekeeping.start_snapshot import prepare_start
 from strandline_broker.log.segments.record_times import is_older, read_hidden_times
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.seams.clock import unconfirmed_ms
@@ -67,7 +71,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 0) -> int:
+def apply_retention(
+    log: Log, now_ms: int, high_watermark: int, delay_ms: int = 0, *, is_urgent: bool = False
+) -> int:
     """Start deleting the segments that time, size or the log start make obsolete, and return their size in bytes.
 
     `delay_ms` postpones deletion by age: every record is treated as if it were that much younger. If the active segment
@@ -92,7 +98,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
             count -= 1
     if count == 0:
         return 0
-    return _remove_first(log, count)
+    return _remove_first(log, count, is_urgent=is_urgent)
 
 
 def clock_delay_ms(log: Log, clock: Clock) -> int:
@@ -241,16 +247,31 @@ def _without_splitting_removals(log: Log, count: int) -> int:
     return log.segment_of(tier.log_start)
 
 
-def _remove_first(log: Log, count: int) -> int:
+def _with_start_snapshot(log: Log, count: int) -> int:
+    """Return how many of the oldest `count` segments can go without a loss of producer state. The others are retried."""
+    ready_count = log.segment_of(prepare_start(log, log.segments[count].base_offset))
+    if ready_count == count:
+        return count
+    assert log.tier is not None, "only a tiered log waits for a snapshot"
+    log.tier.sweep_at_ms = 0
+    return _without_splitting_removals(log, ready_count) if ready_count else 0
+
+
+def _remove_first(log: Log, count: int, *, is_urgent: bool) -> int:
     """Start removing the oldest `count` segments, never the active one; return their size.
 
-    The new log start is synced first, so a crash cannot bring back some of the segments.
+    The new log start is synced first, so a crash cannot bring back some of the segments. The steps that write and sync
+    the producer snapshot there are earlier in the same queue.
     """
     segments = log.segments
     assert 0 < count < len(segments)
     count = _without_splitting_removals(log, count)
+    if count > 0 and not is_urgent:
+        count = _with_start_snapshot(log, count)
     if count == 0:
         return 0
+    log.history.cancel_rebuild()
+    log.snapshots.keep_for_start(segments[count].base_offset)
     size = sum(segment.size for segment in segments[:count])
     log.advance_start(max(segments[count].base_offset, log.start_offset), partial(_remove_below_start, log))
     return size
@@ -305,7 +326,7 @@ RETRY_MS: Final = 10_000
 """Delay before retrying a log whose new start offset could not be written."""
 _CHECK_INTERVAL_PER_LOG_S: Final = 0.0005
 """Check interval per log. With thousands of logs it exceeds the minimum interval."""
-_FILES_PER_SEGMENT: Final = 3
+_FILES_PER_SEGMENT: Final = 4
 _MAX_SEGMENTS_PER_DELETION: Final = 64
 """How many segments `free_inodes` takes from one log. The log's next roll waits for the renames of their files."""
 _SMALL_SEGMENTS_PER_TIME: Final = 32
@@ -395,7 +416,7 @@ class LocalRetention:
                 continue
             try:
                 oldest = log.segments[0]
-                size = delete_oldest(log, count)
+                size = delete_oldest(log, count, is_urgent=skips_check)
                 freed += await _wait_for_deletion(log, oldest, size)
             except KafkaError as error:
                 logger.error("cannot free disk space in %s: %s", log.directory, error)
@@ -428,9 +449,10 @@ class LocalRetention:
                 if is_exhausted:
                     for segment in log.segments[:count]:
                         segment.remove_time_index()
-                freed_bytes = await _wait_for_deletion(log, oldest, _remove_first(log, count))
-                self.freed_bytes += freed_bytes
-                freed += count * _FILES_PER_SEGMENT
+                size = _remove_first(log, count, is_urgent=is_exhausted or skips_check)
+                self.freed_bytes += await _wait_for_deletion(log, oldest, size)
+                if size:
+                    freed += count * _FILES_PER_SEGMENT
             except KafkaError as error:
                 logger.error("cannot free inodes in %s: %s", log.directory, error)
             await self._pause(started_s)
@@ -494,9 +516,10 @@ def delete_released(log: Log, now_ms: int, high_watermark: int) -> int:
     """
     tier = log.tier
     assert tier is not None, "only tiered logs have released segments"
+    tier.sweep_at_ms = LONG_MAX  # a deletion that waits for a snapshot lowers it
     freed = apply_retention(log, now_ms, high_watermark)
     tier.swept_through = min(tier.deletable_end, high_watermark)
-    tier.sweep_at_ms = _next_expiry_ms(log, tier.swept_through)
+    tier.sweep_at_ms = min(tier.sweep_at_ms, _next_expiry_ms(log, tier.swept_through))
     return freed
 
 
@@ -578,12 +601,13 @@ def offload_through(log: Log, segment: Segment, high_watermark: int) -> bool:
         return False  # the check of the other objects has now been requested
     if _without_splitting_removals(log, count) < count:
         return False
-    _remove_first(log, count)
+    _remove_first(log, count, is_urgent=True)
     return True
 
 
-def delete_oldest(log: Log, count: int) -> int:
+def delete_oldest(log: Log, count: int, *, is_urgent: bool = False) -> int:
     """Start deleting the first segments that `plan_room` chose; return their size. Raises KafkaError."""
-    freed = _remove_first(log, count)
-    logger.info("%s: deleting %d bytes of tiered segments to free disk space", log.directory, freed)
+    freed = _remove_first(log, count, is_urgent=is_urgent)
+    if freed:
+        logger.info("%s: deleting %d bytes of tiered segments to free disk space", log.directory, freed)
     return freed

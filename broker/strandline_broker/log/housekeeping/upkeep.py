@@ -118,7 +118,9 @@ class LogUpkeep:
         """Apply retention without the rest of `sweep`, whose rolls and syncs would fail on a full disk."""
         for log in self._catalog.open_logs():
             try:
-                apply_retention(log, now_ms, high_watermark_of(log), clock_delay_ms(log, self._clock))
+                apply_retention(
+                    log, now_ms, high_watermark_of(log), clock_delay_ms(log, self._clock), is_urgent=True
+                )
             except KafkaError as error:
                 logger.error("retention failed for %s: %s", log.directory, error)
 
@@ -126,7 +128,7 @@ class LogUpkeep:
         """Copy the producer state of the logs that have grown, to keep a truncation short. Call it every few seconds."""
         for log in self._catalog.open_logs():
             if not log.failed and not log.staged:
-                log.memory_snapshots.refresh(log.producers, log.active, high_watermark_of(log))
+                log.history.copies.refresh(log.producers, log.active, high_watermark_of(log))
 
     def evict_excess_producers(self, max_producers: int = MAX_ALL_PRODUCERS) -> None:
         """Evict idempotent producers until all logs together have at most `max_producers`. Call it every few seconds."""

@@ -1,4 +1,4 @@
-"""A log that carries the producers of offloaded batches over a replay must not preserve a wrong state with them."""
+"""A log without the snapshot at its first segment estimates the producers there, and must not preserve a wrong state."""
 
 from dataclasses import replace
 
@@ -38,7 +38,7 @@ def log_with_idle_producer():
 
 
 def offload(log, segment_count):
-    """Delete the oldest segments, and leave no snapshot at the new start, as after a backlog of uploads."""
+    """Delete the oldest segments, and leave no snapshot at the new start, as after an upgrade."""
     log.sync()
     delete_oldest(log, segment_count)
     if log.start_offset in log.snapshots:
@@ -85,7 +85,7 @@ def test_a_crash_between_a_repair_and_its_verification_hides_no_abort(has_second
     assert aborted(restart(log)) == [(7, 1, marker_offset)]
 
 
-def test_an_abort_that_began_in_offloaded_batches_does_not_prevent_the_snapshot():
+def test_estimated_producers_and_aborts_survive_a_restart_after_the_next_roll():
     log = log_with_idle_producer()
     write(log, 7, 0, b"k", b"offloaded")
     log.roll(NOW_MS)
@@ -93,6 +93,7 @@ def test_an_abort_that_began_in_offloaded_batches_does_not_prevent_the_snapshot(
     end(log, 7)
     offload(log, 2)
     log.replay_producers(2, log.end_offset)
+    log.roll(NOW_MS)
     log = restart(log)
     assert log.producers.get(IDLE_PRODUCER_ID) is not None
     assert aborted(log) == [(7, 1, 3)]
@@ -111,17 +112,13 @@ def test_a_truncation_does_not_load_the_snapshot_that_a_repair_is_replacing():
     assert log.producers.get(IDLE_PRODUCER_ID) is not None
 
 
-@pytest.mark.parametrize("has_failed", [False, True])
-def test_the_snapshot_of_a_repair_follows_the_queued_removals(has_failed):
+def test_an_estimate_does_not_become_the_snapshot_at_the_first_segment():
     log = log_with_misread_transaction()
     log.roll(NOW_MS)
-    log.changes.schedule = lambda: None
     log.replay_producers(1, log.end_offset)
-    if has_failed:
-        log.fail("a sync failed")
-    log.changes.run(log.changes.added)
-    log.changes.finish()
-    assert log.snapshots.offsets == ([] if has_failed else [log.end_offset])
+    assert delete_oldest(log, 1)
+    assert log.snapshots.offsets == []
+    assert log.producers.get(IDLE_PRODUCER_ID) is not None
 
 
 def test_a_sequence_from_before_an_offloaded_gap_is_not_carried_over():

@@ -13,7 +13,7 @@ from strandline_broker.log.state.memory_snapshots import INTERVAL_BYTES
 
 
 def refresh(log, high_watermark):
-    log.memory_snapshots.refresh(log.producers, log.active, high_watermark)
+    log.history.copies.refresh(log.producers, log.active, high_watermark)
 
 
 def truncate(log, offset, high_watermark):
@@ -80,7 +80,7 @@ def test_the_copies_of_an_idle_log_do_not_keep_evicted_producers(open_log):
     log.producers.evict(15)
     for _ in range(2):
         refresh(log, 20)
-    assert log.memory_snapshots.truncate(log.active, 20).entries == list(log.producers)
+    assert log.history.copies.truncate(log.active, 20).entries == list(log.producers)
 
 
 def test_a_copy_above_the_high_watermark_is_not_used(open_log):
@@ -136,7 +136,8 @@ def test_random_truncations_give_the_state_of_a_full_replay(open_log, monkeypatc
             truncate(log, rng.randrange(0 if is_unclean else high_watermark, log.end_offset), high_watermark)
             high_watermark = min(high_watermark, log.end_offset)
             expected = producers.ProducerState()
-            producers.replay(expected, log.segments, 0, log.end_offset)
+            for segment in log.segments:
+                producers.replay_segment(expected, segment, segment.headers(), 0, log.end_offset)
             for state in (expected, log.producers):
                 state.settle_transactions(high_watermark)
             assert set(log.producers) == set(expected)

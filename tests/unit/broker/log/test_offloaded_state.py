@@ -18,9 +18,8 @@ from strandline_broker.log.producers import (
     ProducerEntry,
     ProducerState,
     decode,
-    entries_below,
-    load_producers,
 )
+from strandline_broker.log.state.producer_history import entries_below
 from strandline_broker.tiering.past_producers import _RECENT_STATES, producers_at
 
 DIRECTORY = "t-0"
@@ -118,7 +117,7 @@ def test_a_backlog_of_uploads_keeps_the_producers_at_its_start(uploaded_segments
         log.sync()
         if number < uploaded_segments:
             log.append_times.note_uploaded(log.end_offset)
-    assert len(log.snapshots.offsets) == SNAPSHOTS_KEPT
+    assert log.snapshots.offsets == [segment.base_offset for segment in log.segments]
     state = producers_at(log, log.segments, list(log.snapshots), LOCAL_START + uploaded_segments)
     assert decode(state) == [PRODUCER]
 
@@ -146,7 +145,10 @@ def test_the_producers_stay_known_while_a_backlog_is_offloaded():
     for first, last in itertools.combinations_with_replacement(range(len(states)), 2):
         segments = log.segments[first : last + 1]
         offset = segments[-1].base_offset
-        assert set(decode(producers_at(log, segments, list(log.snapshots), offset))) == states[offset]
+        assert (
+            set(decode(producers_at(log, segments, log.snapshots.offsets[-SNAPSHOTS_KEPT:], offset)))
+            == states[offset]
+        )
 
 
 def test_two_uploads_can_evict_the_same_cached_state():
@@ -163,7 +165,10 @@ def test_two_uploads_can_evict_the_same_cached_state():
     cache = ContendedCache()
     for offset, expected in states.items():
         segments = log.segments[: log.segment_of(offset) + 1]
-        assert set(decode(producers_at(log, segments, list(log.snapshots), offset, cache))) == expected
+        assert (
+            set(decode(producers_at(log, segments, log.snapshots.offsets[-SNAPSHOTS_KEPT:], offset, cache)))
+            == expected
+        )
     assert len(cache) == _RECENT_STATES
 
 
@@ -171,16 +176,16 @@ def test_a_replay_from_below_all_snapshots_keeps_the_producers_of_offloaded_batc
     log, _ = log_with_backlog()
     segments = log.segments[1:]
     producers = ProducerState()
-    producers.committed_end = start = segments[0].base_offset
-    load_producers(producers, segments, log.snapshots.offsets[-2:], start, log.end_offset, pytest.fail)
+    producers.committed_end = segments[0].base_offset
+    log.history.recover(producers, segments, log.snapshots.offsets[-2:])
     assert set(producers) == set(log.producers)
 
 
 @pytest.mark.parametrize("is_repair", [False, True], ids=["truncation", "repair"])
-def test_the_producers_of_offloaded_batches_outlast_the_removal_of_all_snapshots(is_repair):
+def test_the_producers_of_offloaded_batches_outlast_the_removal_of_the_recent_snapshots(is_repair):
     log, states = log_with_backlog()
     delete_oldest(log, 1)
-    offset = log.snapshots.offsets[0] - 1
+    offset = log.snapshots.offsets[-SNAPSHOTS_KEPT] - 1
     expected = set(log.producers) if is_repair else states[offset]
     if is_repair:
         log.replay_producers(offset, log.end_offset)

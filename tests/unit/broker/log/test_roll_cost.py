@@ -89,7 +89,8 @@ def test_a_roll_stores_the_producer_state_at_the_end_of_the_sealed_segment():
     assert [(entry.producer_id, entry.last_offset) for entry in recovered.producers] == [(7, 1), (8, 2)]
 
 
-def test_a_roll_between_staged_batches_stores_the_state_at_the_log_end():
+def test_a_roll_between_staged_batches_stores_the_state_at_each_new_segment():
     log = opened(1000)
-    append(log, *(make_batch(size=600, producer=(7, 0, sequence)) for sequence in range(2)))
-    assert (log.active.base_offset, log.snapshots.offsets) == (1, [2])
+    append(log, *(make_batch(size=600, producer=(7, 0, sequence)) for sequence in range(3)))
+    assert log.snapshots.offsets == [1, 2]
+    assert [decode(log.snapshots.read(offset))[0].last_sequence for offset in (1, 2)] == [0, 1]

@@ -104,7 +104,7 @@ def test_a_deletion_needs_no_free_inode_and_takes_the_snapshots_along():
         (log,) = broker.logs
         log.disk.max_inodes = 1000
         log.disk.max_inodes = log.disk.inodes().used
-        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 30
+        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 40
         assert [name for name in log.disk.listdir(log.directory) if name.endswith(".snapshot")] == [
             f"{30:020d}.snapshot"
         ]
@@ -139,7 +139,7 @@ def test_segments_that_must_stay_together_keep_their_indexes(monkeypatch):
     async def test():
         broker = Broker(quiet(10))
         (log,) = broker.logs
-        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 6
+        assert await broker.retention.free_inodes(1000, is_exhausted=True) == 8
         assert sum(name.endswith(".timeindex") for name in log.disk.listdir(log.directory)) == 8
 
     virtually(test)
@@ -154,6 +154,6 @@ def test_a_week_of_deadlines_leaves_only_the_allowance(monkeypatch):
         for _ in range(2100):
             add_segments(partition, 1)
             assert await broker.check(times=1) == [32]
-        assert len(list(partition.log.disk.files())) < 3 * 32 + 25
+        assert len(list(partition.log.disk.files())) < 4 * 32 + 10
 
     virtually(test)

@@ -13,7 +13,8 @@ from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_run import run_with_virtual_threads
 
 from strandline_broker.log.integrity import verify
-from strandline_broker.tiering import past_producers, uploader
+from strandline_broker.log.state import producer_history
+from strandline_broker.tiering import uploader
 from strandline_tiered.protocol.messages import Upload
 
 
@@ -66,7 +67,7 @@ def test_an_upload_pauses_only_while_it_is_alone(monkeypatch, segments, max_uplo
 
 def test_the_newest_sealed_segment_is_not_replayed(monkeypatch):
     replayed = []
-    monkeypatch.setattr(past_producers, "note_batch", lambda *batch: replayed.append(batch))
+    monkeypatch.setattr(producer_history, "replay_segment", lambda *batch: replayed.append(batch))
     partition = led()
     upload_all(partition, sealed(partition)[-1:])
     assert replayed == []

@@ -15,8 +15,8 @@ from tests.virtual.virtual_run import run_with_virtual_threads
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.housekeeping.retention import apply_retention
 from strandline_broker.log.producers import decode
+from strandline_broker.log.state import producer_history
 from strandline_broker.replica.remote import RemoteUnavailable
-from strandline_broker.tiering import past_producers
 from strandline_broker.tiering import uploader as uploader_module
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentUploader
@@ -178,16 +178,17 @@ async def test_a_wrong_index_of_an_earlier_version_hides_no_record(index, positi
 
 def test_a_backlog_replays_each_batch_once(monkeypatch):
     replayed = []
-    note_batch = past_producers.note_batch
+    replay_segment = producer_history.replay_segment
 
-    def counted(producers, segment, position, header):
-        replayed.append(header.base_offset)
-        note_batch(producers, segment, position, header)
+    def counted(producers, segment, *arguments):
+        replayed.extend(header.base_offset for _, header in segment.headers())
+        replay_segment(producers, segment, *arguments)
 
-    monkeypatch.setattr(past_producers, "note_batch", counted)
+    monkeypatch.setattr(producer_history, "replay_segment", counted)
 
     async def test():
         partition, store = led(120), MemoryStore()
+        partition.log.snapshots.remove_all()
         up, uploads = uploader(store), [Upload(segment.base_offset, segment) for segment in sealed(partition)]
         for entry in await asyncio.gather(*(up.upload(partition, KEYS, upload) for upload in uploads)):
             data = store.objects[entry.key(KEYS)]
