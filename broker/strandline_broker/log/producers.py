@@ -353,6 +353,9 @@ class ProducerState:
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET and entry.epoch == epoch:
             return IS_OPEN
+        if entry is not None and entry.epoch == epoch and 0 <= sequence <= entry.last_sequence:
+            # This is a late duplicate. Its verification may outlive the entry, and must still admit the next batch.
+            sequence = (entry.last_sequence + 1) & MAX_SEQUENCE
         verification = self._verifying.get(producer_id)
         if verification is None or verification.epoch < epoch:
             verification = self._verifying[producer_id] = Verification(
@@ -367,6 +370,15 @@ class ProducerState:
             verification.lowest_sequence = min(verification.lowest_sequence, sequence)
             verification.bumps_epoch = bumps_epoch
         return verification
+
+    def cancel_verification(self, producer_id: int, epoch: int) -> None:
+        """Drop the verification of an unknown producer, because its coordinator has no such transaction.
+
+        The batch may be a late duplicate from an expired producer, whose next batch must not wait for it.
+        """
+        verification = self._verifying.get(producer_id)
+        if verification is not None and verification.epoch == epoch and producer_id not in self._entries:
+            del self._verifying[producer_id]
 
     def check_transactional(
         self, producer_id: int, epoch: int, sequence: int, verification: Verification

@@ -613,6 +613,8 @@ class ProduceHandler:
             code = codes.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
             if code is not ErrorCode.NONE:
                 errors[partition] = _transaction_error(code, operation.version)
+            if code in (ErrorCode.INVALID_TXN_STATE, ErrorCode.TRANSACTION_ABORTABLE):
+                partition.log.producers.cancel_verification(producer_id, epoch)
         for batch in unverified:
             batch_producer_id, batch_epoch, _ = _unpack_producer(batch.batch, PRODUCER_ID_OFFSET)
             if batch_producer_id != producer_id or batch_epoch != epoch:

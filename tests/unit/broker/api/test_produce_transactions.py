@@ -211,6 +211,28 @@ async def test_a_late_duplicate_does_not_block_the_next_transaction(code: ErrorC
     assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 2)]
 
 
+@pytest.mark.parametrize(
+    ("code", "expires_first"),
+    [(NONE, False), (ErrorCode.INVALID_TXN_STATE, False), (ErrorCode.INVALID_TXN_STATE, True)],
+)
+async def test_a_late_duplicate_does_not_block_an_expired_producer(
+    code: ErrorCode, expires_first: bool
+) -> None:
+    gate = Gate()
+    bench = Bench(gate=gate)
+    producers = bench.partitions[0].log.producers
+    await bench.answer(bench.send(batch(), transactional_id="app"))
+    end(bench)
+    if expires_first:
+        producers.expire(2 * NOW_MS)
+    gate.code = code
+    await bench.answer(bench.send(batch(), transactional_id="app"))
+    producers.expire(2 * NOW_MS)
+    assert len(producers) == 0
+    gate.code = NONE
+    assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 2)]
+
+
 async def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
     bench = Bench(gate=Gate())
     bench.partitions[0].stage(
