@@ -37,12 +37,12 @@ def segment_snapshots(offsets: list[int], segments: list[Segment], snapshot_byte
     """Return the offsets at which a tiered log keeps old snapshots, if each has about `snapshot_bytes`.
 
     Large snapshots of small segments would multiply the size of the log. They are therefore kept only once per
-    `snapshot_bytes` of batches, which are as quick to replay. The oldest usable snapshot always stays.
+    `snapshot_bytes` of batches, which are as quick to replay. The oldest usable snapshot stays if earlier batches are gone.
     """
     if snapshot_bytes <= SMALL_SNAPSHOT_BYTES:
         snapshot_bytes = 0
     usable = {offset for offset in offsets if offset >= segments[0].base_offset}
-    kept = {min(usable, default=0)}
+    kept = {min(usable)} if usable and segments[0].base_offset > 0 else set()
     replay_bytes = 0
     for previous, segment in pairwise(segments):
         replay_bytes += previous.size

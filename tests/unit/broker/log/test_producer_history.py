@@ -62,6 +62,7 @@ def test_a_repair_does_not_reopen_a_transaction_whose_marker_was_compacted():
     write_segments(world, [BUSY_ID] * 2)
     world.checkpoint()
     world.log.producers.settle_transactions(world.log.end_offset)
+    world.log.producers.expire(NOW_MS + DAY_MS)
     for day in range(4):
         clean(world.log, now_ms=NOW_MS + day * DAY_MS)
     world.log.replay_producers(2, world.log.end_offset)
