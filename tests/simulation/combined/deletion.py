@@ -66,6 +66,7 @@ def _draw_deletion(rng: random.Random) -> dict[str, Any]:
 
 async def _try_commit(client: SimClient) -> None:
     """Try once to commit an offset in the deletable topic."""
+    await client.refresh()
     with contextlib.suppress(ChannelClosed):
         response = await client.ask_any(lambda cid, name: messages.find_coordinator(cid, name, _GROUP), 0.5)
         error, coordinator = messages.read_coordinator(response)
