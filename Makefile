@@ -395,6 +395,14 @@ restore-speed: $(STAMP) ## measure a restore's GB a minute on MinIO, and check t
 restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
 	$(TURN) $(BIN)/python -m tests.real.servers.with_server s3 $(BIN)/python -m tests.crash.as_of_run
 
+.PHONY: region-loss
+region-loss: $(STAMP) ## ten times: cut the replication of two MinIO servers under load, and restore from the replica [micromamba, git]
+	$(TURN) $(BIN)/python -m tests.crash.region_loss_run
+
+.PHONY: purge-downgrade
+purge-downgrade: $(STAMP) ## 0.6.0 rejects a cluster after each step of its purge [git, the repository's history]
+	$(TURN) $(BIN)/python -m tests.crash.purge_downgrade_run
+
 COMMIT ?= 1643ebdd
 .PHONY: upgrade
 upgrade: $(STAMP) ## a rolling upgrade from COMMIT=1643ebdd under load, a rollback and a restore [git, the repository's history]

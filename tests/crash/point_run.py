@@ -65,6 +65,20 @@ def cluster_in(
     return DevCluster(directory, brokers=brokers, options=(*options, "--bucket", str(bucket), *more_options))
 
 
+def kill_everything(cluster: DevCluster) -> float:
+    """Kill the supervisor and all brokers at once, and return the Unix time of the kill."""
+    processes = [cluster.supervisor_pid, *map(cluster.wait_for_broker, range(BROKERS))]
+    running = [psutil.Process(pid) for pid in processes[1:]]
+    at = time.time()
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in reversed(processes):
+            os.kill(pid, number)
+    cluster.stop(kill=True)
+    # A killed broker still completes its pending disk calls, which may create files.
+    psutil.wait_procs(running, timeout=10)
+    return at
+
+
 def lose(cluster: DevCluster, journal: Path, after_s: float) -> Loss:
     """Run the bank, then kill the supervisor and all brokers at once, and delete their volumes."""
     cluster_id = UUID(
@@ -72,15 +86,7 @@ def lose(cluster: DevCluster, journal: Path, after_s: float) -> Loss:
     )
     with point_load.bank(cluster.bootstrap, journal):
         time.sleep(after_s)
-        processes = [cluster.supervisor_pid, *map(cluster.wait_for_broker, range(BROKERS))]
-        running = [psutil.Process(pid) for pid in processes[1:]]
-        at = time.time()
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for pid in reversed(processes):
-                os.kill(pid, number)
-        cluster.stop(kill=True)
-    # A killed broker still completes its pending disk calls, which may create files.
-    psutil.wait_procs(running, timeout=10)
+        at = kill_everything(cluster)
     shutil.rmtree(cluster.data_dir)
     return Loss(cluster_id, at, journal)
 

@@ -156,15 +156,12 @@ def s3() -> Iterator[dict[str, str]]:
     if os.environ.get("AWS_ENDPOINT_URL_S3"):
         yield bucket
         return
-    (minio,) = programs("minio=minio-server")
     user, secret = "strandline", secrets.token_urlsafe(24)
     address = f"http://127.0.0.1:{reserve_ports()}"
-    with tempfile.TemporaryDirectory(prefix="strandline-s3-") as folder, _process(
-        Path(folder), minio, "server", "--quiet", "--address", address.removeprefix("http://"), "data",
-        variables={"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": secret, "MINIO_BROWSER": "off"},
-        # `health/ready` already succeeds while MinIO still rejects requests as not initialized.
-        is_ready=lambda: _answers(urllib.request.Request(f"{address}/minio/health/cluster")),
-    ):  # fmt: skip
+    with (
+        tempfile.TemporaryDirectory(prefix="strandline-s3-") as folder,
+        minio(Path(folder), address, user, secret),
+    ):
         yield {
             **bucket,
             "AWS_ENDPOINT_URL_S3": address,
@@ -173,6 +170,17 @@ def s3() -> Iterator[dict[str, str]]:
             "AWS_DEFAULT_REGION": "us-east-1",
             "AWS_EC2_METADATA_DISABLED": "true",
         }
+
+
+def minio(folder: Path, address: str, user: str, secret: str) -> contextlib.AbstractContextManager[None]:
+    """Run MinIO at the URL `address` during a block, with its data below `folder`. Raises NoServerError."""
+    (program,) = programs("minio=minio-server")
+    return _process(
+        folder, program, "server", "--quiet", "--address", address.removeprefix("http://"), "data",
+        variables={"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": secret, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"},
+        # `health/ready` already succeeds while MinIO still rejects requests as not initialized.
+        is_ready=lambda: _answers(urllib.request.Request(f"{address}/minio/health/cluster")),
+    )  # fmt: skip
 
 
 SERVERS = {"kubernetes": kubernetes, "s3": s3}
