@@ -54,6 +54,9 @@ CANNOT_RUN = {
     "strandline consume orders --partition 2 --from 42": "needs a malformed batch that an earlier version stored",
     "strandline groups reset billing --topic orders --partition 2": "needs a group that such a batch blocks",
     "strandline topics delete-records orders --partition 3 --before 5000": "needs records that the bucket has lost",
+    "strandline tier drill --bucket s3://": "needs an S3 server",
+    "strandline tier ls --bucket s3://": "needs an S3 server",
+    "strandline tier purge --bucket s3://": "needs an S3 server",
     "strandline tier flush --namespace": "needs Kubernetes",
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
