@@ -27,7 +27,7 @@ def test_read_committed_from_every_offset(seed):
     transactions.check_read_committed(seed)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 5, 7, 9, 11, 26, 33, 51])
+@pytest.mark.parametrize("seed", [1, 2, 5, 7, 9, 11, 26, 33, 51, 169, 193])
 def test_a_tiered_log_has_the_producer_state_of_a_full_replay(seed):
     producers.check_producer_history(seed)
 

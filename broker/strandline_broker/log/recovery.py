@@ -449,7 +449,9 @@ class _Loader:
                 self._rebuild_transactions(segment_index)
         has_lost_entries = self._find_lost_entries()
         for segment in self.segments:
-            if segment.transactions is not None and segment.next_offset > complete_below:
+            # A segment that now ends exactly there may have lost its later markers, but not their entries.
+            is_unproven = segment.base_offset >= self.checked_from and segment.next_offset >= complete_below
+            if segment.transactions is not None and is_unproven:
                 segment.transactions.truncate_to(complete_below)
         earlier_state = self._replay_unproven_aborts()
         unproven, replayed = earlier_state.take_aborted(), producers.take_aborted()
