@@ -86,7 +86,7 @@ def measure(bucket: str, scratch: str, records: int) -> Result:
 def main() -> int:
     """Print a line for each size, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mb", type=int, nargs="+", default=[500, 2000], help="sizes of the bucket")
+    parser.add_argument("--mb", type=int, nargs="+", default=[300, 900], help="sizes of the bucket")
     sizes_mb = sorted(parser.parse_args().mb)
     memory_bytes, written = [], 0
     with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:

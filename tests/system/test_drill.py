@@ -136,6 +136,16 @@ def test_bugs_in_the_restore_fail_the_drill(bucket, monkeypatch):
     assert f"an ACL did not come back: {ACL}" in problems
 
 
+def test_a_drill_of_topics_without_a_backup_fails(bucket):
+    (topic,) = bucket.glob("*/topics/table-*")
+    shutil.rmtree(topic / "0")
+    for file in topic.glob("topic/*.topic"):
+        manifest = decode_topic_manifest(file.read_bytes())
+        file.write_bytes(encode_topic_manifest(replace(manifest, config={"remote.storage.enable": "false"})))
+    report, _ = drill(bucket, "--topic", "table", "--recovery-target", "newest")
+    assert "no selected topic is backed up" in report["problems"][0]
+
+
 def test_a_misspelled_topic_fails(bucket):
     report, _ = drill(bucket, "--topic", "order")
     assert "there is no topic order in the bucket" in report["problems"][0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from strandline_cli.drill.digest import Digest, Span
@@ -60,6 +60,7 @@ class Comparison:
         self._digests = digests
         self._checked = report.checked
         self._fail = report.add_problem
+        self._warn = report.warnings.append
 
     async def run(self) -> None:
         """Compare everything. Raises CommandError or RequestError if the broker cannot serve a request."""
@@ -91,8 +92,13 @@ class Comparison:
                 served[excerpt.partition].add(excerpt)
                 self._checked.bytes += len(excerpt.data)
         for index, promised in enumerate(topic.partitions):
-            self._compare_extent(f"{name}-{index}", promised.offsets, snapshot.partitions[index])
-            self._compare_records(f"{name}-{index}", promised, served[index])
+            state, partition_name = snapshot.partitions[index], f"{name}-{index}"
+            self._compare_extent(partition_name, promised.offsets, state)
+            spans = promised.spans
+            if state.stable_end < state.extent.end:
+                self._report_open_transaction(partition_name, topic, state.stable_end)
+                spans = tuple(span for span in spans if span.offsets.stop <= state.stable_end)
+            self._compare_records(partition_name, spans, served[index])
         self._checked.topics += 1
         self._checked.partitions += len(topic.partitions)
 
@@ -102,11 +108,18 @@ class Comparison:
         # The end may be higher, because the new leader appends a marker for each open transaction.
         if state.extent.end < promised.stop:
             self._fail(f"{name} ends at offset {state.extent.end} instead of {promised.stop}")
-        if state.stable_end < state.extent.end:
-            self._fail(f"{name} has an open transaction, which blocks consumers at offset {state.stable_end}")
 
-    def _compare_records(self, name: str, promised: PromisedPartition, served: _ServedRecords) -> None:
-        for index, span in enumerate(promised.spans):
+    def _report_open_transaction(self, name: str, topic: PromisedTopic, offset: int) -> None:
+        if topic.is_following:
+            self._warn(
+                f"{name} has a transaction at offset {offset} that only its mirror can end, so the segments from "
+                "there on were not compared"
+            )
+        else:
+            self._fail(f"{name} has an open transaction, which blocks consumers at offset {offset}")
+
+    def _compare_records(self, name: str, spans: Sequence[Span], served: _ServedRecords) -> None:
+        for index, span in enumerate(spans):
             expected, actual = self._digests[span], served.by_span_index[index]
             self._checked.records += actual.records
             if actual != expected:

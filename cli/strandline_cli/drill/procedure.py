@@ -247,6 +247,8 @@ class Drill:
         now_ms = self._options.as_of_ms or copy.started_at_ms
         report.loss = loss_of(copy, now_ms)
         report.warnings += _warnings(copy, promise)
+        if promise.opted_out and not promise.topics:
+            report.add_problem("no selected topic is backed up; remove remote.storage.enable=false from them")
         for problem in staleness_problems(copy.source.stored.record, copy.state.point, now_ms):
             report.add_problem(problem)
         for topic in topics:

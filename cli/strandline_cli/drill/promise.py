@@ -18,6 +18,7 @@ from strandline_cli.reading.source import Abort
 from strandline_cli.restore.source import Source
 from strandline_cluster.access.acl import AclRule
 from strandline_cluster.bucket.flush import is_opted_out
+from strandline_cluster.settings.mirroring import is_following
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.formats.manifest import PageRef
 from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot
@@ -53,6 +54,8 @@ class PromisedTopic(NamedTuple):
 
     topic_id: UUID
     partitions: Sequence[PromisedPartition]
+    is_following: bool = False
+    """Whether a mirror fills the topic. A restore then leaves its open transactions for the mirror to end."""
 
 
 @dataclass(slots=True)
@@ -176,7 +179,9 @@ def _add_topic(
         promise.opted_out.append(topic.keys.topic)
         if not any(partition.spans for partition in promised):
             return
-    promise.topics[topic.keys.topic] = PromisedTopic(topic.keys.topic_id, promised)
+    promise.topics[topic.keys.topic] = PromisedTopic(
+        topic.keys.topic_id, promised, is_following(topic.manifest.config)
+    )
 
 
 def _add_offsets(

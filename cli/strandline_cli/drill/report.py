@@ -48,6 +48,7 @@ class DrillReport:
     """The steps of a drill fill in this report as they go, so a failed drill has a partial one."""
 
     cluster_id: UUID | None = None
+    has_all_topics: bool = True
     copied_bytes: int = 0
     checked: Checked = field(default_factory=Checked)
     durations_s: dict[Phase, float] = field(default_factory=dict)
@@ -99,13 +100,17 @@ class DrillReport:
                 f"{plural(checked.partitions, 'partition')} of {plural(checked.topics, 'topic')}, "
                 f"{plural(checked.offsets, 'offset')} of {plural(checked.groups, 'group')}, {plural(checked.acls, 'ACL')}"
             )
-        yield "took: " + ", ".join(f"{phase} {seconds:.1f} s" for phase, seconds in self.durations_s.items())
+        if self.durations_s:
+            yield "took: " + ", ".join(
+                f"{phase} {seconds:.1f} s" for phase, seconds in self.durations_s.items()
+            )
         if self.loss is not None:
             yield f"a disaster would lose: {_describe_loss(self.loss)}"
         yield from (f"warning: {warning}" for warning in self.warnings)
         yield from (f"PROBLEM {problem}" for problem in self.problems)
         if self.has_passed:
-            yield f"passed: cluster {self.cluster_id} can be restored"
+            scope = "" if self.has_all_topics else "the selected topics of "
+            yield f"passed: {scope}cluster {self.cluster_id} can be restored"
         else:
             yield f"failed: {plural(self.problem_count, 'problem')}"
 

@@ -45,7 +45,7 @@ class DrillSession:
         self._options = options
         self._show = show
         self._drill_id = uuid4()
-        self._report = DrillReport()
+        self._report = DrillReport(has_all_topics=not options.topics)
         self._steps: asyncio.Task[None] | None = None
         self._is_interrupted = False
 
