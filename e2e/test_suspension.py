@@ -78,6 +78,19 @@ def test_a_suspension_loses_nothing_and_raises_no_alert(sleeper: Demo, kube: Kub
     assert not {"BrokersRemoved", "BrokerRestarted", "WakeIncomplete"}.intersection(events)
 
 
+def test_deleting_a_suspended_cluster_marks_the_bucket(sleeper: Demo, kube: Kube) -> None:
+    _wait_until_suspended(sleeper)
+    _wake(sleeper)
+    sleeper.patch({"suspended": True})
+    _wait_until_suspended(sleeper)
+    kube.kubectl("delete", "clusters.strandline.io", CLUSTER, "--namespace", NAMESPACE, timeout_s=READY_S)
+    wait_for(lambda: not _names(kube, "pods,persistentvolumeclaims"), READY_S, "the removal of the volumes")
+    events = [reason for reason, _ in kube.events(NAMESPACE, CLUSTER)]
+    print("Events:", *events)
+    assert "RestartingToMark" in events
+    assert "DeletionNotMarked" not in events
+
+
 def _suspend_and_wake(sleeper: Demo, kube: Kube) -> None:
     """Keep the Cluster suspended while it is scaled and the operator restarts."""
     kinds = "persistentvolumeclaims,services,leases.coordination.k8s.io"
