@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from tests.real.startup_code import with_startup_code
 
 _STARTUP_CODE = """
-from strandline_broker.log import small_segments
+from strandline_broker.log.housekeeping import small_segments
 small_segments.MAX_SMALL_SEGMENTS = 0
 """
 
