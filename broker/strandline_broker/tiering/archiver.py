@@ -206,6 +206,9 @@ class Archiver:
         self._refreshes = RefreshSchedule(keys, self.leader_epoch, clock.now_ms())
         # What `check_rewrite` saw when it last found that no rewrite was worthwhile.
         self._rewrite_inputs: tuple[int, ...] = ()
+        self.awaits_refresh = False
+        """Whether `check_rewrite` has found a weekly refresh necessary. The owner then gives `refresh` a turn."""
+        self._has_refresh_turn = False
         # None normally. While the local log is being reset, the protocol must not see the old log, so this is a list in
         # which the events wait until the reset has finished.
         self._queued_events: list[Event] | None = None
@@ -393,13 +396,25 @@ class Archiver:
         sealed_bytes = log.size_bytes - log.active.size
         is_refresh_due = self._refreshes.is_due(log.config.max_compaction_lag_ms, draft.copied_at_ms, now_ms)
         inputs = (sealed_bytes, len(log.segments), draft.size, is_refresh_due)
-        if inputs == self._rewrite_inputs:
+        has_turn, self._has_refresh_turn = self._has_refresh_turn, False
+        if inputs == self._rewrite_inputs and not has_turn:
             return
         start = rewrite_start(log, draft, is_refresh_due=is_refresh_due)
+        is_weekly = is_refresh_due and log.config.max_compaction_lag_ms == LONG_MAX
+        self.awaits_refresh = start is not None and is_weekly and not has_turn
+        if self.awaits_refresh:
+            # The other reasons for a rewrite need no turn.
+            start = rewrite_start(log, draft, is_refresh_due=False)
         if start is None:
             self._rewrite_inputs = inputs
         else:
+            self.awaits_refresh, self._rewrite_inputs = False, ()
             self.handle(RewriteDue(start))
+
+    def refresh(self) -> None:
+        """Start the weekly refresh if it is still needed. A busy archiver keeps its turn. Raises KafkaError."""
+        self.awaits_refresh, self._has_refresh_turn = False, True
+        self.check_rewrite()
 
     @property
     def waits_for_active_segment(self) -> bool:

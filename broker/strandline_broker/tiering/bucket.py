@@ -39,7 +39,7 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tasks import in_groups
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
-from strandline_broker.tiering.compacted import bytes_from
+from strandline_broker.tiering.compacted import bytes_from, refresh_gap_s
 from strandline_broker.tiering.deadlines import due_seals, max_lead_s
 from strandline_broker.tiering.earlier_uploads import Listings, UploadSearch
 from strandline_broker.tiering.form_check import check_request_forms
@@ -635,6 +635,9 @@ class Tiering:
         if self._polls % RETENTION_EVERY == 0:
             self._queue_retention(archiver)
             archiver.check_rewrite()
+            if archiver.awaits_refresh:
+                gap_s = refresh_gap_s(log.size_bytes, self._config.tiering_upload_max_bytes_per_second)
+                self.in_turn("refreshes", archiver, archiver.refresh, gap_s)
         now = self._clock.monotonic()
         if now >= self._scrub_at[key]:
             self._scrub_at[key] = now + self._config.tiering_scrub_interval_ms / 1000

@@ -22,6 +22,7 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.housekeeping.fragmentation import allowance
 from strandline_broker.log.segments.record_times import is_older
 from strandline_broker.log.segments.scan import CorruptBatch
+from strandline_broker.tiering.pacing import MAX_GAP_S
 from strandline_tiered.formats.manifest import PageRef, parts_above
 from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_rewrite
 
@@ -35,7 +36,11 @@ MIN_REFRESH_MS = 24 * 3_600_000
 DEFAULT_REFRESH_MS = 7 * 24 * 3_600_000
 """How long removed records may stay in the bucket if the topic does not set `max.compaction.lag.ms`."""
 REFRESH_SPREAD_MS = 3_600_000
-"""The period over which those refreshes are spread, so that they do not delay the uploads of new records."""
+"""The period over which those *weekly* refreshes become due, so that an election does not start one at once."""
+REFRESH_BYTES_PER_S = 10_000_000
+"""The average rate of a broker's weekly refreshes, which leaves the upload slots to new records."""
+_REFRESH_SHARE = 0.25
+"""The part of a configured bandwidth limit that weekly refreshes may use."""
 
 
 def bytes_from(log: Log, offset: int) -> int:
@@ -66,6 +71,14 @@ class RefreshSchedule:
         # After an upgrade or a long suspension, all copies are overdue when their leaders are elected.
         earliest_ms = max(copied_at_ms + DEFAULT_REFRESH_MS - REFRESH_SPREAD_MS, self._elected_at_ms)
         return now_ms > earliest_ms + self._delay_ms
+
+
+def refresh_gap_s(log_bytes: int, limit_bytes_per_s: int) -> float:
+    """Return the time from a log's weekly refresh to the broker's next one. The bandwidth limit is 0 if there is none."""
+    bytes_per_s: float = REFRESH_BYTES_PER_S
+    if limit_bytes_per_s:
+        bytes_per_s = min(bytes_per_s, _REFRESH_SHARE * limit_bytes_per_s)
+    return max(MAX_GAP_S, log_bytes / bytes_per_s)
 
 
 def rewrite_start(log: Log, manifest: Manifest, *, is_refresh_due: bool) -> int | None:

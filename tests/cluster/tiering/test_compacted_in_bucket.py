@@ -11,8 +11,8 @@ from dataclasses import replace
 import pytest
 from tests.harness.brokers.in_process import until
 from tests.harness.brokers.raw_client import FETCH_V, fetch, row, values
-from tests.harness.brokers.trio import TOPIC, ask, patch_spec, states
-from tests.harness.tiered.compacted_trio import CONFIG, FILLER, restored, table
+from tests.harness.brokers.trio import TOPIC, ask, patch_spec, states, trio
+from tests.harness.tiered.compacted_trio import CONFIG, FILLER, SETTINGS, Table, restored, table
 from tests.harness.tiered.tiered_trio import Away
 from tests.virtual.faulty_store import FaultyStore
 from tests.virtual.memory_store import MemoryStore
@@ -282,6 +282,27 @@ async def test_an_erased_value_leaves_the_bucket_without_a_compaction_lag(tmp_pa
         keys = topic.segment_keys()
         await asyncio.sleep(30)
         assert topic.segment_keys() == keys, "an unchanged log is not uploaded again"
+
+
+async def test_weekly_refreshes_that_are_due_together_take_turns(tmp_path, monkeypatch):
+    monkeypatch.setattr(compacted, "REFRESH_SPREAD_MS", 1)
+    bucket = MemoryStore()
+    async with trio(tmp_path, bucket=bucket, tiering_upload_max_bytes_per_second="2000", **SETTINGS) as three:
+        await three.made.create_topic(TOPIC, config=CONFIG, partitions=9, replicas=1)
+        for index in range(9):
+            await three.in_sync(1, index)
+            partition = Table(three, bucket, index)
+            for key, value in ((b"big", BIG), (b"person", b"secret"), (b"person", b"erased")):
+                await partition.put(key, value)
+            await partition.upload()
+            await partition.clean(rounds=1)
+        assert sum(b"secret" in data for data in bucket.objects.values()) == 9
+        monkeypatch.setattr(compacted, "DEFAULT_REFRESH_MS", 1)
+        for _ in range(120):
+            await asyncio.sleep(0.25)
+            for broker in three.brokers.values():
+                assert sum(led.state.rewrite is not None for led in broker.tiering) <= 1
+        assert not any(b"secret" in data for data in bucket.objects.values())
 
 
 async def test_the_deadline_seals_and_uploads_an_idle_topic(tmp_path):

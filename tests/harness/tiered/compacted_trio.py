@@ -40,36 +40,38 @@ _SOURCE = UUID(int=77)
 class Table:
     """The compacted partition. `view` leaves out the key that `clean` writes."""
 
-    def __init__(self, three: Trio, bucket: MemoryStore) -> None:
+    def __init__(self, three: Trio, bucket: MemoryStore, index: int = 0) -> None:
         self.three = three
+        self.index = index
         self.bucket = bucket
         self._sequences: dict[int, int] = {}
 
     @property
     def leader_id(self) -> int:
-        return self.three.leader().config.broker_id
+        return self.three.leader(self.index).config.broker_id
 
     @property
     def leader(self) -> Partition:
-        return self.three.partition(self.leader_id)
+        return self.three.partition(self.leader_id, self.index)
 
     @property
     def archiver(self):
-        (archiver,) = self.three.leader().tiering
+        tiering = self.three.leader(self.index).tiering
+        (archiver,) = (archiver for archiver in tiering if archiver.keys.partition == self.index)
         return archiver
 
     @property
     def manifest(self) -> Manifest | None:
         """The highest manifest in the bucket."""
-        keys = [key for key in self.bucket.objects if isinstance(_name(key), ManifestName)]
+        keys = [key for key in self.bucket.objects if isinstance(_name(key, self.index), ManifestName)]
         return decode_manifest(self.bucket.objects[max(keys)]) if keys else None
 
     def segment_keys(self) -> list[str]:
-        return sorted(key for key in self.bucket.objects if isinstance(_name(key), SegmentName))
+        return sorted(key for key in self.bucket.objects if isinstance(_name(key, self.index), SegmentName))
 
     async def put_batch(self, *keys: bytes, deleted: Iterable[bytes] = ()) -> None:
         """Append one batch with a record for each key, and a tombstone for each key in `deleted`."""
-        now_ms = self.three.leader().clock.now_ms()
+        now_ms = self.three.leader(self.index).clock.now_ms()
         records = [Record(timestamp=now_ms, key=key, value=b"1") for key in keys]
         batch = build_batch(records + [Record(timestamp=now_ms, key=key, value=None) for key in deleted])
         self.leader.log.stage(memoryview(bytearray(batch)), self.leader.leader_epoch, now_ms)
@@ -77,7 +79,7 @@ class Table:
 
     async def put(self, key: bytes, value: bytes | None, *, producer_id: int | None = None) -> None:
         """Append one record, in a transaction if there is a producer, and wait until it is committed."""
-        partition, now_ms = self.leader, self.three.leader().clock.now_ms()
+        partition, now_ms = self.leader, self.three.leader(self.index).clock.now_ms()
         records = [Record(timestamp=now_ms, key=key, value=value)]
         if producer_id is None:
             batch, verification = build_batch(records), None
@@ -93,7 +95,7 @@ class Table:
     async def end_transaction(self, producer_id: int, *, committed: bool) -> None:
         self.leader.log.stage_marker(
             self.leader.leader_epoch,
-            self.three.leader().clock.now_ms(),
+            self.three.leader(self.index).clock.now_ms(),
             producer_id=producer_id,
             producer_epoch=0,
             coordinator_epoch=0,
@@ -113,7 +115,7 @@ class Table:
 
     async def roll(self, broker_id: int | None = None) -> None:
         broker_id = self.leader_id if broker_id is None else broker_id
-        log = self.three.partition(broker_id).log
+        log = self.three.partition(broker_id, self.index).log
         log.roll(self.three.brokers[broker_id].clock.now_ms())
         await until(lambda: log.active.size == 0)
         log.sync_soon()
@@ -129,7 +131,7 @@ class Table:
     async def clean(self, broker_id: int | None = None, rounds: int = 3) -> None:
         """Clean a replica. Three rounds remove records, then set delete horizons, then remove what has expired."""
         broker_id = self.leader_id if broker_id is None else broker_id
-        partition = self.three.partition(broker_id)
+        partition = self.three.partition(broker_id, self.index)
         for _ in range(rounds):
             await self.put(FILLER, b"x")
             await until(lambda: partition.high_watermark == self.leader.log.end_offset)
@@ -139,44 +141,59 @@ class Table:
 
     async def configure(self, config: dict[str, str]) -> None:
         """Replace the topic's settings, and wait until every replica has them."""
-        before = {n: p.log.config for n in self.three.brokers if (p := self.three.partition(n)) is not None}
+        before = {
+            n: p.log.config
+            for n in self.three.brokers
+            if (p := self.three.partition(n, self.index)) is not None
+        }
         await patch_spec(self.three.made.store, model.TOPIC, TOPIC, "config", config)
-        await until(lambda: all(self.three.partition(n).log.config != old for n, old in before.items()))
+        await until(
+            lambda: all(self.three.partition(n, self.index).log.config != old for n, old in before.items())
+        )
 
     def has_tombstone(self, broker_id: int | None = None) -> bool:
-        partition = self.leader if broker_id is None else self.three.partition(broker_id)
+        partition = self.leader if broker_id is None else self.three.partition(broker_id, self.index)
         return any(seen.value is None for seen in replay_local(partition))
 
     def view(self, broker_id: int | None = None) -> dict[bytes, bytes]:
         """Replay a replica's local log as a `read_committed` consumer does."""
-        partition = self.leader if broker_id is None else self.three.partition(broker_id)
+        partition = self.leader if broker_id is None else self.three.partition(broker_id, self.index)
         assert partition.last_stable_offset == partition.log.end_offset, "a transaction looks open"
         values = {seen.key: seen.value for seen in replay_local(partition)}
         return {key: value for key, value in values.items() if value is not None and key != FILLER}
 
     async def serving(self, in_sync: int = 3) -> None:
         """Wait until the leader has recovered and that many replicas have all its records."""
-        await until(lambda: self.three.leader() is not None and self.leader.alignment is Alignment.NONE)
-        await self.three.in_sync(in_sync)
+        await until(
+            lambda: self.three.leader(self.index) is not None and self.leader.alignment is Alignment.NONE
+        )
+        await self.three.in_sync(in_sync, self.index)
         await until(
             lambda: all(
-                (one := self.three.partition(n)) is not None
+                (one := self.three.partition(n, self.index)) is not None
                 and one.high_watermark == self.leader.log.end_offset
-                for n in self.three.isr()
+                for n in self.three.isr(self.index)
             )
         )
 
     async def assert_views(self, expected: dict[bytes, bytes], in_sync: int = 3) -> None:
         await self.serving(in_sync)
-        await until(lambda: len({self.three.partition(n).log_start_offset for n in self.three.isr()}) == 1)
-        views = {n: self.view(n) for n in self.three.isr()}
+        await until(
+            lambda: (
+                len(
+                    {self.three.partition(n, self.index).log_start_offset for n in self.three.isr(self.index)}
+                )
+                == 1
+            )
+        )
+        views = {n: self.view(n) for n in self.three.isr(self.index)}
         assert views == dict.fromkeys(views, expected), views
 
 
-def _name(key: str) -> object:
+def _name(key: str, index: int) -> object:
     parsed = parse_key(key)
     is_own = parsed is not None and parsed.topic.topic == TOPIC and parsed.topic.cluster_id != _SOURCE
-    return parsed.name if is_own else None
+    return parsed.name if is_own and parsed.partition == index else None
 
 
 @contextlib.asynccontextmanager
