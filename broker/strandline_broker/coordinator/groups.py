@@ -109,7 +109,6 @@ class GroupCoordinator:
         """The timer of `_resume_share_groups_soon`."""
         self._loop = loop
         self._view = view
-        self._commit_timeout_s = commit_timeout_ms / 1000
         # The highest partition count seen for `__consumer_offsets`, or 0 until it exists. See `partition_of`.
         self._partition_count = 0
         self._restored_share_groups: RestoredShareGroups | None = None
@@ -208,7 +207,7 @@ class GroupCoordinator:
         return self._slot(group_id).machine
 
     async def confirm_leadership(self, group_ids: Iterable[str]) -> set[str]:
-        """Prove that no other broker coordinates these groups, and return the groups for which that has failed."""
+        """Wait for the proofs of `leadership_proof`, and return the groups whose shards were not active throughout."""
         unconfirmed: set[str] = set()
         groups_by_slot: dict[Slot[GroupShard], list[str]] = {}
         for group_id in group_ids:
@@ -224,7 +223,7 @@ class GroupCoordinator:
 
     async def _confirm_slot(self, slot: Slot[GroupShard]) -> bool:
         append_record = partial(self._runtime.run, slot, lambda shard, now_ms: shard.write_proof(now_ms))
-        return await confirm_leadership(slot, append_record, self._commit_timeout_s)
+        return await confirm_leadership(slot, append_record)
 
     def offsets_partition(self, group_id: str) -> Partition:
         """Return the partition that stores a group's commits. Raises KafkaError like `shard`."""

@@ -1,11 +1,15 @@
 """Proves that a coordinator had no successor when a request arrived, so that its offsets are not outdated.
 
-A broker that was frozen or cut off may not know that it was replaced. But its successor comes from the ISR, and has stopped
-fetching from it, so none of its new records can commit. The *proof* is therefore the commit of any record that was appended
-after the request arrived. No clock is involved.
+A broker that was frozen or cut off may not know that it was replaced. But a replica that follows a successor has stopped
+fetching from this broker. The *proof* is therefore a record that was appended after the request arrived, and that is
+*confirmed* in one of two ways:
 
-An ordinary offset commit can be that record. A request appends a record of its own only when nothing is being replicated,
-so all waiting requests share one record.
+- The record is committed. A successor would come from the ISR, so there is none.
+- Fewer than `min.insync.replicas` replicas lack the record. They are too few to commit anything under a successor. With
+  three replicas and a minimum of two, one follower is enough, so a stalled follower does not hold up consumers.
+
+An ordinary offset commit can be that record. A request appends a record of its own only when all others are confirmed, so
+the waiting requests share one record.
 """
 
 from __future__ import annotations
@@ -22,8 +26,12 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.slot import M, Slot
     from strandline_broker.replica.partition import Partition
 
-_CHECK_ISR_S: Final = 0.25
-"""How often a waiting request checks the ISR, because a shrinking ISR does not wake it."""
+PROOF_TIMEOUT_S: Final = 5.0
+"""Long enough for `server.successor_watch` to find a successor, and far below the clients' default timeouts."""
+MAX_PENDING_APPENDS: Final = 1_000
+"""No proof is appended after this many uncommitted batches, because each stays in memory while a follower stalls."""
+_CHECK_FOLLOWERS_S: Final = 0.1
+"""How often a waiting request checks the followers and the ISR, because only the high watermark wakes it."""
 
 
 def _can_prove_leadership(partition: Partition) -> bool:
@@ -32,21 +40,34 @@ def _can_prove_leadership(partition: Partition) -> bool:
     return leadership is not None and not leadership.alone and not leadership.is_below_min_isr
 
 
-async def confirm_leadership(slot: Slot[M], append_record: Callable[[], None], timeout_s: float) -> bool:
-    """Wait for a proof, and return whether the shard may be read. `append_record` appends a record without effect.
+def _is_confirmed(partition: Partition, offset: int) -> bool:
+    """Return whether enough replicas have the record at `offset` to rule out an earlier commit by a successor."""
+    if partition.high_watermark > offset:
+        return True
+    leadership = partition.leadership
+    assert leadership is not None, "this broker leads the partition"
+    holders = {follower.broker_id for follower in leadership.followers.values() if follower.log_end > offset}
+    lacking = set(leadership.state.replicas) - holders - {leadership.state.leader}
+    return len(lacking) < leadership.min_isr
 
-    The result is also True if no proof is possible, as below `min.insync.replicas` or on a full volume. Neither indicates a
-    successor, and consumers must still be able to start.
+
+async def confirm_leadership(slot: Slot[M], append_record: Callable[[], None]) -> bool:
+    """Wait for a proof, and return False if the slot ends first. `append_record` appends a record without effect.
+
+    The result is also True if no proof is possible: below `min.insync.replicas`, on a full volume, or after
+    `PROOF_TIMEOUT_S`. Stalled followers stay in the ISR while the cluster store is unavailable, and consumers must still be
+    able to start (invariant 3).
     """
     partition, loop = slot.partition, asyncio.get_running_loop()
     proof_offset = partition.log.end_offset
-    deadline = loop.time() + timeout_s
+    # Each request has its own deadline, because an older stall may be the freeze during which this broker was replaced.
+    deadline = loop.time() + PROOF_TIMEOUT_S
     while slot.leading and slot.phase is Phase.ACTIVE:
-        if partition.high_watermark > proof_offset or not _can_prove_leadership(partition):
+        has_given_up = not _can_prove_leadership(partition) or loop.time() >= deadline
+        if has_given_up or _is_confirmed(partition, proof_offset):
             return True
-        if loop.time() >= deadline:
-            break
-        if partition.high_watermark == partition.log.end_offset:
+        is_idle = _is_confirmed(partition, partition.log.end_offset - 1)
+        if is_idle and len(slot.appends) < MAX_PENDING_APPENDS:
             append_record()
             is_rejected = partition.log.end_offset == proof_offset
             if is_rejected:
@@ -56,11 +77,11 @@ async def confirm_leadership(slot: Slot[M], append_record: Callable[[], None], t
 
 
 async def _wait_for_high_watermark(partition: Partition) -> None:
-    """Wait until the high watermark advances or the partition changes its role, for at most `_CHECK_ISR_S`."""
+    """Wait until the high watermark advances or the partition changes its role, for at most `_CHECK_FOLLOWERS_S`."""
     event = _PartitionEvent()
     partition.fetch_waiters[event] = None
     try:
-        await wait_for_event(event, _CHECK_ISR_S)
+        await wait_for_event(event, _CHECK_FOLLOWERS_S)
     finally:
         partition.fetch_waiters.pop(event, None)
 

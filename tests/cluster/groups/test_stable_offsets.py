@@ -1,4 +1,4 @@
-"""OffsetFetch with `require_stable` responds only after the coordinator has proved that it has no successor."""
+"""OffsetFetch with `require_stable` waits for a proof that there is no successor, but never fails without one."""
 
 import asyncio
 import contextlib
@@ -11,6 +11,7 @@ from tests.harness.group.group_requests import commit_body, coordinator, rows
 from tests.harness.txn.cluster import request
 from tests.virtual.unavailable_store import BrokerStore
 
+from strandline_broker.coordinator import leadership_proof
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
@@ -49,8 +50,7 @@ async def committed_group(directory):
         yield three, broker, stores[broker.config.broker_id]
 
 
-@pytest.mark.usefixtures("unknown_successors")
-async def test_a_deposed_coordinator_returns_no_stable_offset(tmp_path):
+async def test_a_deposed_coordinator_returns_no_stable_offset(tmp_path, monkeypatch):
     async with committed_group(tmp_path) as (three, old, store):
 
         def successors():
@@ -62,14 +62,17 @@ async def test_a_deposed_coordinator_returns_no_stable_offset(tmp_path):
             ]
 
         assert await fetch_offset(three, old) == 10
-        store.cut_off()
-        await until(successors)
-        (new,) = successors()
-        await commit(three, new, 20)
-        results = await asyncio.gather(fetch_offset(three, old, 7), fetch_offset(three, old, 9))
-        assert results == [ErrorCode.UNSTABLE_OFFSET_COMMIT] * 2
-        assert await fetch_offset(three, old, all_topics=True) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-        assert await fetch_offset(three, old, stable=False) == 10
+        with monkeypatch.context() as patch:
+            patch.setattr("strandline_broker.server.successor_watch.is_successor", lambda *_: False)
+            store.cut_off()
+            await until(successors)
+            (new,) = successors()
+            await commit(three, new, 20)
+            assert await fetch_offset(three, old, stable=False) == 10
+        results = await asyncio.gather(
+            fetch_offset(three, old, 7), fetch_offset(three, old), fetch_offset(three, old, all_topics=True)
+        )
+        assert results == [ErrorCode.NOT_COORDINATOR] * 3
         assert await fetch_offset(three, new) == 20
 
 
@@ -81,6 +84,33 @@ async def test_waiting_requests_share_a_proof_that_needs_no_cluster_store(tmp_pa
         assert await asyncio.gather(*(fetch_offset(three, broker) for _ in range(30))) == [10] * 30
         assert 1 <= partition.log.end_offset - end <= 3
         assert not partition.fetch_waiters
+
+
+async def stall_followers(three, broker, store, count):
+    """Kill followers while neither the controller nor the leader can remove them from the ISR."""
+    await three.made.stop_controller()
+    store.cut_off()
+    for broker_id in sorted(three.brokers.keys() - {broker.config.broker_id})[:count]:
+        await three.crash(broker_id, seen=False)
+
+
+@pytest.mark.parametrize(("stalled_count", "timeout_s"), [(1, 1), (2, 6)])
+async def test_offsets_stay_readable_while_the_isr_cannot_shrink(tmp_path, stalled_count, timeout_s):
+    async with committed_group(tmp_path) as (three, broker, store):
+        await stall_followers(three, broker, store, stalled_count)
+        for _ in range(3):
+            assert await asyncio.wait_for(fetch_offset(three, broker), timeout_s) == 10
+            await asyncio.sleep(20)
+        assert broker.groups.offsets_partition("g").isr_size == 3
+
+
+async def test_proofs_that_cannot_commit_are_limited(tmp_path, monkeypatch):
+    monkeypatch.setattr(leadership_proof, "MAX_PENDING_APPENDS", 2)
+    async with committed_group(tmp_path) as (three, broker, store):
+        await stall_followers(three, broker, store, 1)
+        assert [await fetch_offset(three, broker) for _ in range(4)] == [10] * 4
+        partition = broker.groups.offsets_partition("g")
+        assert partition.log.end_offset - partition.high_watermark == 2
 
 
 async def test_offsets_stay_readable_on_a_full_volume(tmp_path):

@@ -179,6 +179,7 @@ class TransactionalOffsets(Feature):
                 return
             is_deposed = self._is_deposed(coordinator)
             could_prove = self._can_prove_leadership(coordinator)
+            # The client gives up before `PROOF_TIMEOUT_S`, after which any coordinator responds without a proof.
             data = await client.ask(
                 coordinator, lambda cid, name: cold.encode_request(key, 7, cid, name, body), 1.0
             )

@@ -1,8 +1,8 @@
 """OffsetFetch (key 9), versions 1-10.
 
 Differences from Kafka: with `require_stable`, partitions whose offsets are being written return UNSTABLE_OFFSET_COMMIT and
-clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write. Such a request also waits for one replicated write,
-so that a deposed coordinator returns a retriable error instead of an old offset.
+clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write. Such a request also waits up to 5 s for one replicated
+write, so that a deposed coordinator returns a retriable error instead of an old offset.
 
 Version notes: v2 all topics (null) and a top-level error code, v5 leader epochs, v6 flexible, v7 require stable (KIP-447),
 v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
@@ -66,10 +66,8 @@ def _respond(
         row = _group_row(broker, request, group, require_stable=require_stable)
         if group.group_id not in unconfirmed or row["error_code"]:
             return row
-        if group.topics is None:
-            # Even the list of partitions may be outdated.
-            return _group_error(group.group_id, KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS))
-        return {**row, "topics": [_as_unstable(topic) for topic in row["topics"]]}
+        # The shard was loaded while the request waited, so the client's retry must get the proof.
+        return _group_error(group.group_id, KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS))
 
     body = request.body
     if request.version >= _FIRST_WITH_GROUPS:
@@ -91,19 +89,6 @@ def _respond(
         code = group["error_code"]
         return {"topics": [_without_id(_error_row(topic, topic.name, code)) for topic in body.topics]}
     return {"topics": [_without_id(topic) for topic in group["topics"]], "error_code": group["error_code"]}
-
-
-def _as_unstable(topic: Row) -> Row:
-    """Replace a topic's offsets with UNSTABLE_OFFSET_COMMIT.
-
-    A proof also times out if a follower stalls. Clients retry this error, whereas librdkafka passes NOT_COORDINATOR to the
-    application.
-    """
-    rows = [
-        _partition_error(row["partition_index"], row["error_code"] or ErrorCode.UNSTABLE_OFFSET_COMMIT)
-        for row in topic["partitions"]
-    ]
-    return {**topic, "partitions": rows}
 
 
 def _without_id(topic: Row) -> Row:
