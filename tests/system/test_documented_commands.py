@@ -54,12 +54,10 @@ CANNOT_RUN = {
     "strandline consume orders --partition 2 --from 42": "needs a malformed batch that an earlier version stored",
     "strandline groups reset billing --topic orders --partition 2": "needs a group that such a batch blocks",
     "strandline topics delete-records orders --partition 3 --before 5000": "needs records that the bucket has lost",
-    "strandline tier drill --bucket s3://": "needs an S3 server",
-    "strandline tier ls --bucket s3://": "needs an S3 server",
-    "strandline tier purge --bucket s3://": "needs an S3 server",
     "strandline tier flush --namespace": "needs Kubernetes",
-    "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
+# A bucket or server that a page invents may belong to a stranger, so no command with a remote URL is run.
+REMOTE_URL = re.compile(r"://(?!/|localhost[:/]|127\.0\.0\.1[:/])")
 # The output on other pages contains ids, dates and sizes.
 STABLE_OUTPUT = ("docs/guides/command-line.md",)
 CLUSTER_OF_THE_DOCS = "3824a165-bb2e-45ed-9e7e-66ac4fa5a42a"
@@ -91,7 +89,7 @@ def test_every_command_of_the_docs_runs(folder: Path) -> None:
     }
     assert len(documented()) >= 20
     for one in documented():
-        if one.line.startswith(tuple(CANNOT_RUN)):
+        if one.line.startswith(tuple(CANNOT_RUN)) or REMOTE_URL.search(one.line):
             continue
         line = one.line
         for there, place in here.items():
