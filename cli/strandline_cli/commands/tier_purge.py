@@ -30,6 +30,7 @@ from strandline_tiered.restore.purge_guards import (
     Obstacle,
     PurgePlan,
     StillWriting,
+    find_uncopied_topics,
     plan_purge,
     read_bucket_clock,
 )
@@ -81,6 +82,8 @@ def purge(choice: BucketChoice, cluster_id: UUID, abandoned: bool, execute: bool
             _reject_obstacles(plan)
             click.echo(_READERS_WARNING, err=True)
             if not execute:
+                if names := ", ".join(await find_uncopied_topics(store, plan)):
+                    click.echo(f"warning: no other cluster in the bucket has these topics: {names}", err=True)
                 click.echo("nothing was deleted; add --execute to delete these objects permanently")
                 return
             await _execute(store, plan)

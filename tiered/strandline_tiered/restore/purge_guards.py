@@ -13,7 +13,14 @@ from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
 from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS
-from strandline_tiered.formats.keys import PURGE_MARK, clock_probe_key, parse_key, root_prefix
+from strandline_tiered.formats.keys import (
+    PURGE_MARK,
+    SegmentName,
+    TopicKeys,
+    clock_probe_key,
+    parse_key,
+    root_prefix,
+)
 from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.restore.lineage import (
     AmbiguousPredecessorError,
@@ -93,6 +100,7 @@ class Footprint:
     total: Usage = field(default_factory=Usage)
     topics: dict[str, Usage] = field(default_factory=dict)
     """By topic name. Records, points and inventories count only in `total`."""
+    topics_with_records: set[TopicKeys] = field(default_factory=set)
     written_at_ms: int | None = None
     """The time of the last write by the bucket's clock, or None if only a purge's own objects remain."""
 
@@ -123,6 +131,22 @@ async def plan_purge(store: ObjectStore, cluster_id: UUID, *, now_ms: int, is_ab
     if state is State.UNKNOWN and not is_abandoned:
         obstacles.append(MayBeNeeded())
     return PurgePlan(cluster, state, footprint, obstacles)
+
+
+async def find_uncopied_topics(store: ObjectStore, plan: PurgePlan) -> list[str]:
+    """Return the topics with records that no other cluster has, such as those that a restore has skipped."""
+    others = [other for other in await read_clusters(store) if other.cluster_id != plan.cluster.cluster_id]
+    topics = plan.footprint.topics_with_records
+    return sorted({topic.topic for topic in topics if not await _has_copy(store, topic, others)})
+
+
+async def _has_copy(store: ObjectStore, topic: TopicKeys, clusters: Sequence[StoredCluster]) -> bool:
+    """Whether one of the complete `clusters` has the topic. A restore keeps a topic's name and id."""
+    for cluster in clusters:
+        if cluster.is_complete:
+            async for _ in store.list(topic._replace(cluster_id=cluster.cluster_id).prefix):
+                return True
+    return False
 
 
 async def read_bucket_clock(store: ObjectStore, cluster_id: UUID) -> int | None:
@@ -156,6 +180,10 @@ class _Choice(NamedTuple):
     candidates: tuple[StoredCluster, ...]
     is_ambiguous: bool = False
 
+    def includes(self, identity: tuple[str, str]) -> bool:
+        """Whether a candidate is known to have this identity. One without a record may belong to any name."""
+        return any(candidate.identity == identity for candidate in self.candidates)
+
 
 def _choose(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> _Choice:
     try:
@@ -173,7 +201,8 @@ def _changed_predecessors(
     identities = {cluster.identity or UNUSED_NAME for cluster in clusters}
     for identity in sorted(identities):
         before, after = _choose(clusters, identity), _choose(remaining, identity)
-        stays_ambiguous = before.is_ambiguous and after.is_ambiguous
+        loses_last_backup = before.includes(identity) and not after.includes(identity)
+        stays_ambiguous = before.is_ambiguous and after.is_ambiguous and not loses_last_backup
         if before != after and not stays_ambiguous:
             yield ChangesPredecessor(identity, before.candidates, after.candidates)
 
@@ -200,6 +229,8 @@ async def _measure(store: ObjectStore, cluster_id: UUID, now_ms: int) -> Footpri
         parsed = parse_key(info.key)
         if parsed is not None:
             footprint.topics.setdefault(parsed.topic.topic, Usage()).add(info.size)
+            if isinstance(parsed.name, SegmentName):
+                footprint.topics_with_records.add(parsed.topic)
         if info.key not in own_keys:
             directory, _, name = info.key.rpartition("/")
             _, _, suffix = name.partition(".")

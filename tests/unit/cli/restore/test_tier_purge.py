@@ -128,6 +128,14 @@ def test_only_execute_deletes_and_only_the_named_cluster(case, monkeypatch):
     assert "has no objects of cluster" in bucket.purge("--execute", *options).stderr
 
 
+def test_the_topics_that_the_successor_lacks_are_named():
+    bucket = superseded()
+    assert "no other cluster" not in bucket.purge().stderr
+    asyncio.run(put_partition(bucket, TopicKeys(VICTIM, "skipped", UUID(int=10)).partition(0), (0, 10)))
+    bucket.modified_ms.clear()
+    assert "no other cluster in the bucket has these topics: skipped\n" in bucket.purge().stderr
+
+
 class Guard(NamedTuple):
     """A bucket whose victim only one guard protects, that guard's message, and the arguments of `mutate` that remove it."""
 
@@ -179,6 +187,11 @@ GUARDS = {
     ),
     "one of two candidates": Guard(
         lambda: Bucket().add(VICTIM).add(NEWER), "It is a backup", NO_PREDECESSOR_CHECK
+    ),
+    "the last backup of a name beside an unnamed cluster": Guard(
+        lambda: Bucket().add(OLDER, has_record=False).add(VICTIM).add(NEWER, name="other"),
+        "It is a backup",
+        (purge_guards, "_changed_predecessors", "not loses_last_backup", "True"),
     ),
     "an ancestor would return": Guard(
         lambda: Bucket().add(OLDER).add(VICTIM, replaces=OLDER, deleted_at_ms=1),
