@@ -259,7 +259,6 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
 @click.option(
     "--point-time",
     metavar="TIME",
-    default="",
     help="Return to the restore point of this time instead of the last one. A failed restore names the time.",
 )
 @click.option(
@@ -281,7 +280,7 @@ def restore(
     brokers: int | None,
     as_of_ms: int | None,
     recovery_target: str | None,
-    point_time: str,
+    point_time: str | None,
     allow_gaps: bool,
     deep: bool,
     dry_run: bool,
@@ -303,6 +302,8 @@ def restore(
     # The default bucket is that of the data directory, which a restore into Kubernetes does not have.
     if is_for_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
+    if point_time is not None and not point_time.strip():
+        raise click.UsageError("--point-time is empty; give the time that the failed restore has named")
     if recovery_target is None:
         recovery_target = "point" if as_of_ms is not None or point_time else "newest"
     if point_time and recovery_target != "point":
@@ -316,7 +317,7 @@ def restore(
         target=RecoveryTarget(recovery_target.capitalize()),
         allows_gaps=allow_gaps,
         as_of_ms=as_of_ms,
-        point_time=canonical_time(point_time.strip()),
+        point_time=canonical_time(point_time.strip()) if point_time else "",
     )
 
     def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:

@@ -248,9 +248,12 @@ def check_not_replaced(cluster: Cluster, source: Source, clusters: Sequence[Stor
     `clusters` has the clusters in the source's bucket and in the new cluster's.
     """
     spec, identity = BootstrapSpec.of(cluster.spec), identity_of(cluster)
-    fields = [
-        name for name, value in (("clusterId", spec.cluster_id), ("source", spec.source is not None)) if value
-    ]
+    selectors = {
+        "clusterId": spec.cluster_id,
+        "source": spec.source is not None,
+        "pointTime": spec.point_time,
+    }
+    fields = [name for name, value in selectors.items() if value]
     replacements = successors(clusters, source.cluster_id, identity)
     if not fields or not replacements:
         return
@@ -258,7 +261,8 @@ def check_not_replaced(cluster: Cluster, source: Source, clusters: Sequence[Stor
     if successor.is_deleted or str(successor.cluster_id) == spec.replaces:
         return
     is_same_place = source.stored.identity == identity and not source.is_elsewhere
-    if has_stopped_before(source.stored, successor, is_same_place=is_same_place):
+    has_stopped = has_stopped_before(source.stored, successor, is_same_place=is_same_place)
+    if has_stopped or _selects_point_before(spec, successor):
         raise StalledError(
             HAS_SUCCESSOR,
             f"cluster {describe(successor)} has already replaced cluster {describe(source.stored)}, and restoring the "
@@ -266,6 +270,14 @@ def check_not_replaced(cluster: Cluster, source: Source, clusters: Sequence[Stor
             f"To restore the newer one, remove {' and '.join(fields)} from spec.bootstrap. To go back anyway, set "
             f"spec.bootstrap.replaces to {successor.cluster_id}",
         )
+
+
+def _selects_point_before(spec: BootstrapSpec, successor: StoredCluster) -> bool:
+    """Whether `pointTime` precedes the successor's restore. The source's later writes then do not come back either."""
+    if not spec.point_time or successor.lineage is None:
+        return False
+    # Both times are in UTC and have the same form, so their texts have the same order.
+    return spec.point_time <= format_time(successor.lineage.restored_at_ms)
 
 
 def passed_over(

@@ -126,6 +126,7 @@ def test_the_command_names_and_selects_the_newest_whole_point(tmp_path):
     command = ["tier", "restore", "--bucket", str(tmp_path / "bucket"), "--from", str(cluster.cluster_id)]
     command += ["--data-dir", str(tmp_path / "new"), "--dry-run"]
     assert f"--point-time {time} returns to it" in invoke(*command).output
+    assert "--point-time is empty" in invoke(*command, "--point-time", "").output
     result = invoke(*command, "--point-time", time)
     assert result.exit_code == 0, result.output
     assert result.stdout.splitlines()[1].startswith(f"Records written after {time} are missing")

@@ -362,6 +362,19 @@ async def test_a_source_can_be_copied_again_on_purpose(tmp_path, leftover, succe
         assert new.status["phase"] == phase
 
 
+@pytest.mark.parametrize(
+    ("point_time", "is_left_over"), [("2023-11-14T22:00:00Z", True), ("2023-11-14T22:10:00Z", False)]
+)
+async def test_a_leftover_point_time_stalls_although_the_source_ran_again(tmp_path, point_time, is_left_over):
+    source, own = await replaced_cluster(LEFTOVERS[1], restored_after_ms=-600_000)  # at 22:03:20
+    bootstrap = {"fromBucket": "Required", "recoveryTarget": "Point", "pointTime": point_time, **LEFTOVERS[1]}
+    async with site(tmp_path, own, source=source, bootstrap=bootstrap) as new:
+        new.start_restore()
+        status = await new.reaches("Stalled")
+        assert status["reason"] == ("HasSuccessor" if is_left_over else "PointUnusable")
+        assert ("remove source and pointTime from" in status["message"]) == is_left_over
+
+
 @scenario
 async def test_an_interrupted_restore_resumes_with_a_new_plan_and_is_no_candidate(tmp_path):
     bucket = await lost_cluster()
