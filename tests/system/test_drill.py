@@ -15,12 +15,15 @@ from tests.harness.cli.commands import invoke
 from tests.harness.restore.damaged_buckets import DAMAGES, edit_record
 from tests.real.archives import extract_archive
 
+from strandline_broker.tiering.points.attempt import FOLLOWING
 from strandline_cli.drill import procedure
 from strandline_cli.restore import access, copy
 from strandline_cluster.access.acl import AclRule, Operation, ResourceType
 from strandline_cluster.model import CREATED_BY_KAFKA_ADMIN, AccessRules
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_tiered.formats.cluster_record import Contents
+from strandline_tiered.formats.manifest_format import decode_manifest, encode_manifest
+from strandline_tiered.formats.restore_point import OPTED_OUT, decode_point, encode_point
 from strandline_tiered.formats.topic_manifest import decode_topic_manifest, encode_topic_manifest
 from strandline_tiered.restore import plan, point_restore
 from strandline_tiered.restore.cluster_catalog import read_clusters
@@ -39,12 +42,33 @@ def bucket(tmp_path, monkeypatch):
     rules = AccessRules("demo", CREATED_BY_KAFKA_ADMIN, (ACL,))
     contents = Contents(authorization=True, access_rules={rules.name: rules.spec_object()})
     edit_record(path, lambda record: replace(record, contents=contents))
-    for file in path.glob("*/topics/orders-*/topic/*.topic"):
-        manifest = decode_topic_manifest(file.read_bytes())
-        file.write_bytes(encode_topic_manifest(replace(manifest, config={"retention.ms": "1"}, owner="shop")))
+    edit_topic(path, "orders", config={"retention.ms": "1"}, owner="shop")
     now_ns = (parse_time_ms(POINT_TIME) + 60_999) * 1_000_000
     monkeypatch.setattr(procedure, "time", SimpleNamespace(time_ns=lambda: now_ns))
     return path
+
+
+@pytest.fixture
+def without_broker(monkeypatch):
+    """Skip the comparison, for the verdicts that need only the source."""
+
+    async def skip(*_):
+        pass
+
+    monkeypatch.setattr(procedure.Drill, "_start_and_compare", skip)
+
+
+def edit_topic(bucket, topic, **fields):
+    (file,) = bucket.glob(f"*/topics/{topic}-*/topic/*.topic")
+    file.write_bytes(encode_topic_manifest(replace(decode_topic_manifest(file.read_bytes()), **fields)))
+
+
+def leave_uncovered(bucket, topic, reason):
+    (file,) = bucket.glob("*/points/*.point")
+    point = decode_point(file.read_bytes())
+    (topic_id,) = (topic_id for topic_id, stored in point.topics.items() if stored.name == topic)
+    uncovered = {(topic_id, index): reason for index in range(point.topics[topic_id].partitions)}
+    file.write_bytes(encode_point(replace(point, uncovered=uncovered)))
 
 
 def objects_in(bucket):
@@ -115,6 +139,61 @@ def test_damage_fails_the_drill_and_is_named(bucket, case):
     assert cause in problem
 
 
+@pytest.mark.usefixtures("without_broker")
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_damage_after_the_point_fails_unless_only_the_point_is_requested(bucket, is_missing):
+    segment = max(bucket.glob("*/topics/orders-*/0/*.seg"))
+    segment.write_bytes(b"\xff" + segment.read_bytes()[1:])
+    if is_missing:
+        segment.unlink()
+    (problem,) = drill(bucket)[0]["problems"]
+    assert "a restore of the newest uploads would fail" in problem
+    assert segment.name in problem
+    assert not drill(bucket, "--recovery-target", "point")[0]["problems"]
+
+
+@pytest.mark.usefixtures("without_broker")
+@pytest.mark.parametrize(
+    ("reason", "age_s", "has_stopped"),
+    [
+        ("tiering is stuck", 3600, True),
+        ("tiering is stuck", 600, False),
+        ("open transaction of producer 7", 3600, False),
+        (FOLLOWING, 3600, False),
+    ],
+)
+def test_a_partition_whose_uploads_stopped_fails_although_points_continue(bucket, reason, age_s, has_stopped):
+    leave_uncovered(bucket, "table", reason)
+    (file,) = bucket.glob("*/topics/table-*/0/manifests/*.manifest")
+    written_at_ms = parse_time_ms(POINT_TIME) - age_s * 1000
+    file.write_bytes(
+        encode_manifest(replace(decode_manifest(file.read_bytes()), written_at_ms=written_at_ms))
+    )
+    report, _ = drill(bucket)
+    assert ("uploads of table-0 have stopped" in str(report["problems"])) == has_stopped
+    assert report["loss"]["seconds"] == 60 + (0 if reason == FOLLOWING else age_s)
+
+
+def test_a_mirrored_topic_passes_although_its_uploads_end_within_a_transaction(bucket):
+    edit_topic(bucket, "orders", config={"mirror.source": f"source/{'A' * 22}"})
+    leave_uncovered(bucket, "orders", FOLLOWING)
+    max(bucket.glob("*/topics/orders-*/0/manifests/*.manifest")).unlink()  # It lists the commit marker.
+    report, _ = drill(bucket)
+    assert (report["problems"], report["checked"]["records"]) == ([], 42)
+    assert "orders-0" in report["warnings"][-1]
+
+
+@pytest.mark.usefixtures("without_broker")
+def test_a_named_topic_that_has_opted_out_or_is_internal_fails(bucket):
+    edit_topic(bucket, "table", config={"remote.storage.enable": "false"})
+    leave_uncovered(bucket, "table", OPTED_OUT)
+    assert not drill(bucket)[0]["problems"]
+    (problem,) = drill(bucket, "--topic", "table")[0]["problems"]
+    assert "topic table has opted out" in problem
+    (problem,) = drill(bucket, "--topic", "__consumer_offsets")[0]["problems"]
+    assert "only internal topics" in problem
+
+
 def test_bugs_in_the_restore_fail_the_drill(bucket, monkeypatch):
     plan_topics = copy.plan_topics
 
@@ -162,6 +241,7 @@ def test_a_copy_that_would_fill_the_disk_does_not_begin(bucket, monkeypatch):
     ("source", "scratch", "message"),
     [
         ("bucket", "bucket/drills", "to which a drill never writes"),
+        ("bucket", "s3:/drills", "--scratch 's3:/drills' is not s3://"),
         ("bucket", "ftp://drills", "--scratch 'ftp://drills' is not s3://"),
     ],
 )

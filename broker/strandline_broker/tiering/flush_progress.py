@@ -55,6 +55,7 @@ _CHECKS_AT_ONCE = 16
 """The limit of concurrent checks that stored objects still exist."""
 _RETRY_S = 1.0
 _NOT_STARTED = "the leader has not started to upload"
+OPEN_TRANSACTION = "open transaction of producer"
 _BUCKET_FAILS = "requests to the bucket are failing"
 _UNCHECKED = "the objects in the bucket cannot be verified"
 
@@ -345,7 +346,7 @@ def commit_problem(partition: Partition, end: int) -> str:
         if 0 <= producer.txn_first_offset < end:
             if partition.log.config.is_following:
                 return "open transaction whose end the Mirror has not copied"
-            return f"open transaction of producer {producer.producer_id}"
+            return f"{OPEN_TRANSACTION} {producer.producer_id}"
     return ""
 
 

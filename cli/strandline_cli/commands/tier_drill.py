@@ -13,7 +13,7 @@ from strandline_cli.commands.tier_bucket import bucket_options, encryption_optio
 from strandline_cli.output import print_json, safe
 from strandline_cli.store.bucket import BucketChoice
 from strandline_cluster.bucket.restore_status import RecoveryTarget
-from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.bucket_location import DIRECTORY_SCHEME, BucketLocation
 from strandline_tiered.stores.bucket_url import BucketUrl
 
 
@@ -74,7 +74,9 @@ def _scratch_location(given: str | None, source: BucketLocation) -> BucketLocati
     """Parse --scratch. Raises UsageError."""
     try:
         name = given or tempfile.gettempdir()
-        if "://" in name:
+        if ":/" in name.removeprefix(
+            DIRECTORY_SCHEME
+        ):  # A URL that lacks a slash must not become a directory.
             BucketUrl.parse(name)
             tempfile.gettempdir()  # The broker's volume is local in any case.
     except ValueError as error:

@@ -26,7 +26,8 @@ from uuid import UUID, uuid4
 from strandline_cli.drill.broker import CLUSTER_NAME, lift_quotas, running_broker
 from strandline_cli.drill.comparison import Comparison
 from strandline_cli.drill.digest import Digest, Span, digest_span
-from strandline_cli.drill.freshness import loss_of, staleness_problems
+from strandline_cli.drill.freshness import blocked_upload_problems, loss_of, staleness_problems
+from strandline_cli.drill.newest_uploads import find_damage_after_point
 from strandline_cli.drill.promise import (
     Promise,
     PromisedPartition,
@@ -59,7 +60,7 @@ from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.restore_point import OPTED_OUT, POINTS_FAILED, load_newest_point
 from strandline_tiered.restore.cluster_catalog import read_clusters
-from strandline_tiered.restore.plan import Choice, FoundTopic, PartitionPlan
+from strandline_tiered.restore.plan import TIERING, Choice, FoundTopic, PartitionPlan
 from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
 from strandline_tiered.stores.workers import run_workers
@@ -82,7 +83,7 @@ class DrillOptions:
     topics: frozenset[str] = frozenset()
     as_of_ms: int | None = None
     target: RecoveryTarget | None = None
-    """None selects the restore point, unless the source takes no points."""
+    """None selects the restore point, unless the source takes no points. It also checks the uploads after that point."""
 
 
 class Scratch(NamedTuple):
@@ -112,6 +113,7 @@ class Drill:
         self._show = show
         self._copy_id = uuid4()
         self._digests: dict[Span, Digest] = {}
+        self._slots = ObjectSlots(OBJECTS_AT_ONCE, _LARGE_READS_AT_ONCE)
 
     async def run(self) -> None:
         """Take all steps. Every expected failure becomes a problem in the report."""
@@ -170,7 +172,8 @@ class Drill:
         self._report.copied_bytes = progress.bytes
         promise = current_promise()
         await self._digest_source(copy.source.bucket, promise)
-        self._judge_source(copy, topics, promise)
+        await self._check_newest_uploads(copy, topics, promise)
+        self._judge_source(copy, promise)
         return restore, promise
 
     async def _plan(self, store: ClusterStore, attempt: int) -> Restore:
@@ -226,11 +229,10 @@ class Drill:
         spans = list(promise.spans())
         self._digests = {span: self._digests[span] for span in spans if span in self._digests}
         remaining = (span for span in spans if span not in self._digests)
-        slots = ObjectSlots(OBJECTS_AT_ONCE, _LARGE_READS_AT_ONCE)
 
         async def work() -> None:
             for span in remaining:
-                async with slots.slot(span.entry.object_bytes):
+                async with self._slots.slot(span.entry.object_bytes):
                     # The next attempt needs the other digests, so a missing segment is reported only at the end.
                     with contextlib.suppress(NoSuchObject):
                         self._digests[span] = await digest_span(bucket, span)
@@ -241,20 +243,27 @@ class Drill:
             if span not in self._digests:
                 raise SourceChangedError(f"the source no longer has {span.key}")
 
-    def _judge_source(self, copy: Copy, topics: Sequence[FoundTopic], promise: Promise) -> None:
+    async def _check_newest_uploads(self, copy: Copy, topics: Sequence[FoundTopic], promise: Promise) -> None:
+        """Report damage after the restored point, unless the user has chosen a recovery target or an earlier time."""
+        point = copy.state.point
+        if point is None or self._options.target is not None or copy.source.as_of is not None:
+            return
+        async with self._phase(Phase.CHECKSUM, lambda: "the uploads after the restore point"):
+            for damage in await find_damage_after_point(copy.source, point, topics, promise, self._slots):
+                self._report.add_problem(f"a restore of the newest uploads would fail: {damage}")
+
+    def _judge_source(self, copy: Copy, promise: Promise) -> None:
         """Report what is wrong with the backup although its restore succeeds."""
         report = self._report
         now_ms = self._options.as_of_ms or copy.started_at_ms
         report.loss = loss_of(copy, now_ms)
         report.warnings += _warnings(copy, promise)
-        if promise.opted_out and not promise.topics:
-            report.add_problem("no selected topic is backed up; remove remote.storage.enable=false from them")
         for problem in staleness_problems(copy.source.stored.record, copy.state.point, now_ms):
             report.add_problem(problem)
-        for topic in topics:
-            for partition in topic.partitions:
-                if partition.problem:
-                    report.add_problem(f"a restore of the newest uploads would fail: {partition.problem}")
+        for problem in blocked_upload_problems(copy):
+            report.add_problem(problem)
+        for problem in _selection_problems(self._options.topics, promise):
+            report.add_problem(problem)
 
     async def _start_and_compare(self, store: ClusterStore, restore: Restore, promise: Promise) -> None:
         scratch, checked = self._scratch, self._report.checked
@@ -320,6 +329,17 @@ def _uncovered_partitions(copy: Copy, topics: Sequence[FoundTopic]) -> dict[Part
         for partition in topic.partitions
         if not copy.state.is_at_point(partition.keys)
     }
+
+
+def _selection_problems(names: frozenset[str], promise: Promise) -> Iterator[str]:
+    """Yield why the drill cannot prove a backup of the selected topics. `names` is empty if all are selected."""
+    if promise.opted_out and not promise.topics:
+        yield f"no selected topic is backed up; remove {TIERING}=false from them"
+    elif names and promise.opted_out:
+        for name in promise.opted_out:
+            yield f"topic {name} has opted out of uploads, so a restore lacks its records; remove {TIERING}=false from it"
+    elif names and not promise.topics:
+        yield "--topic names only internal topics; name the topics whose records and group offsets are to be compared"
 
 
 def _warnings(copy: Copy, promise: Promise) -> Iterator[str]:

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     _Slices = dict[PartitionId, PartitionSet]
 
 LIST_TIMEOUT_S = 10.0
+JUST_CREATED = "just created"
 FOLLOWING = "copied by a mirror"
 """The reason for leaving out a topic that a mirror is filling.
 
@@ -252,7 +253,7 @@ class Attempt:
             former = self._slices.get((part.topic_id, part.slice_index))
             former_count = len(former.partitions) if former is not None else 0
             for key, role in islice(_roles(part).items(), former_count, None):
-                new[key] = role.excluded or "just created"
+                new[key] = role.excluded or JUST_CREATED
         return new
 
     async def _collect(self) -> None:
