@@ -85,7 +85,7 @@ from strandline_broker.log.state.boundaries import Boundaries
 from strandline_broker.log.state.checkpoints import encode_epochs
 from strandline_broker.log.state.compaction_history import CompactionHistory
 from strandline_broker.log.state.evidence import LastRun
-from strandline_broker.log.state.producer_history import ProducerHistory
+from strandline_broker.log.state.producer_history import ProducerHistory, forget_compacted_transactions
 from strandline_broker.log.state.small_files import EPOCHS
 from strandline_broker.log.state.snapshot_files import SnapshotFiles
 from strandline_broker.log.state.transactions import ALL_SETTLED, DamagedIndex
@@ -417,6 +417,7 @@ class Log:
         self.now_ms = now_ms
         """The time that a caller passed most recently. The log has no clock of its own."""
         self.set_segments(loaded.segments)
+        self._forget_removed_transactions()
         # `end_offset` follows the last written batch, and `_next_offset` follows the last staged one.
         self.end_offset = self._next_offset = self.active.next_offset
         self.synced_end = self.end_offset
@@ -1134,8 +1135,9 @@ class Log:
                 offset,
                 high_watermark=high_watermark,
                 compacted_below=self.compaction.offsets.compacted_below,
+                is_tiered=self.tier is not None,
             )
-            self.producers.end_deleted_gaps(self.start_offset)
+            self._forget_removed_transactions()
             replayed_aborts = self.producers.take_aborted()
             if gaps:
                 aborted = [entry for entry in replayed_aborts if entry.last_offset >= offset]
@@ -1149,6 +1151,11 @@ class Log:
                 previous.note_gap(offset, self.end_offset)
             raise
         self.producers.settle_transactions(high_watermark)
+
+    def _forget_removed_transactions(self) -> None:
+        """After a replay, forget the transactions whose markers were deleted or compacted. Raises DiskError."""
+        self.producers.end_deleted_gaps(self.start_offset)
+        forget_compacted_transactions(self.producers, self.segments, self.compaction.offsets.removed_below)
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
@@ -1491,8 +1498,13 @@ class Log:
         active.next_offset = max(active.next_offset, self.boundaries.wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
-        self.history.truncate(self.producers, self.segments, self.compaction.offsets.compacted_below)
-        self.producers.end_deleted_gaps(self.start_offset)
+        self.history.truncate(
+            self.producers,
+            self.segments,
+            self.compaction.offsets.compacted_below,
+            is_tiered=self.tier is not None,
+        )
+        self._forget_removed_transactions()
         self.producers.take_aborted()  # The indexes have them already.
         self.record_abort_counts()
         self._active_dirty = True

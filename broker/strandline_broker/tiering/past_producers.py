@@ -10,9 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.log.producers import (
-    ProducerState,
-)
+from strandline_broker.log.producers import ProducerState
 from strandline_broker.log.producers import decode as decode_snapshot
 from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.segments.scan import CorruptBatch
@@ -56,6 +54,7 @@ def producers_at(
         if gap.end_offset > log.start_offset:
             segment = segments_between(segments, gap.first_offset, gap.end_offset)[0]
             raise CorruptBatch(segment.path, 0, f"the batch at offset {gap.first_offset} is damaged")
+    producers.end_deleted_gaps(log.start_offset)
     encoded = encode_snapshot(producers)
     rebuilt[offset] = encoded
     for old_offset in list(rebuilt)[:-_RECENT_STATES]:

@@ -156,6 +156,7 @@ class _Rebuild:
             log.history.end_rebuild()  # a deletion or a cleaning has overtaken the replay
         elif self._snapshot is not None:
             log.snapshots.insert(self._offset, self._snapshot, log.transaction_check())
+            log.snapshots.keep_for_start(self._offset)
             log.history.end_rebuild()
         elif log.changes.is_inline or log.cleaning is not None:
             log.history.cancel_rebuild()  # the log is closing, or its segments are being replaced

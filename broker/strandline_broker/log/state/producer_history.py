@@ -12,8 +12,8 @@ Each of them starts from a *base*, which is a known state, and replays the batch
 
 **A tiered log has a snapshot at its first segment**, because it cannot replay offloaded batches. Each roll writes the
 snapshot of the new segment, and `housekeeping/start_snapshot.py` rebuilds a missing one before the log start moves there.
-A tiered log therefore needs an estimate only after an upgrade, damage or a full volume. An estimate never becomes the
-snapshot at the first segment. See docs/design/log.md#producer-history.
+A tiered log therefore needs an estimate only after an upgrade, damage or a full volume. An estimate is stored only if it
+replaces the last snapshot, because the log's whole state then derives from it. See docs/design/log.md#producer-history.
 """
 
 from __future__ import annotations
@@ -29,8 +29,10 @@ from strandline_broker.log.producers import (
     ProducerEntry,
     ProducerState,
     decode,
+    encode,
     replay_segment,
 )
+from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.log.state.memory_snapshots import MemorySnapshots
 from strandline_broker.seams.threads import sharing_gil
 
@@ -137,10 +139,14 @@ class ProducerHistory:
         self.snapshots.reset(snapshots, segments[0].base_offset)
         self._load(producers, segments, None, self.copies.copy_at_high_watermark)
 
-    def truncate(self, producers: ProducerState, segments: list[Segment], compacted_below: int) -> None:
+    def truncate(
+        self, producers: ProducerState, segments: list[Segment], compacted_below: int, *, is_tiered: bool
+    ) -> None:
         """Take `producers` back to the end of the truncated `segments`, and drop the later states."""
         active = segments[-1]
-        fallback = self._discard_above(active.next_offset, producers, segments, compacted_below)
+        fallback = self._discard_above(
+            active.next_offset, producers, segments, compacted_below, is_tiered=is_tiered
+        )
         newest_snapshot = max(self.snapshots, default=0)
         gaps = [gap for gap in producers.replay_gaps if gap.end_offset > segments[0].base_offset]
         if gaps:
@@ -164,27 +170,43 @@ class ProducerHistory:
         *,
         high_watermark: int,
         compacted_below: int,
+        is_tiered: bool,
     ) -> ProducerState:
         """Return a replacement for `previous`, and drop all states that depend on the damaged batch at `offset`."""
-        fallback = self._discard_above(offset, previous, segments, compacted_below)
+        fallback = self._discard_above(offset, previous, segments, compacted_below, is_tiered=is_tiered)
         self.copies.clear()
         producers = ProducerState(expiration_ms=previous.expiration_ms, max_producers=previous.max_producers)
         producers.settle_transactions(high_watermark)
         self._load(producers, segments, fallback)
         if not producers.replay_gaps:
-            _forget_compacted_transactions(producers, previous, min(offset, compacted_below))
+            _forget_ended_transactions(producers, previous, min(offset, compacted_below))
         return producers
 
     def _discard_above(
-        self, offset: int, current: ProducerState, segments: list[Segment], compacted_below: int
+        self,
+        offset: int,
+        current: ProducerState,
+        segments: list[Segment],
+        compacted_below: int,
+        *,
+        is_tiered: bool,
     ) -> Base | None:
         """Remove the snapshots above `offset`. If no usable one remains, return the base at the first segment."""
         self.cancel_rebuild()
         first_offset, snapshots = segments[0].base_offset, self.snapshots.offsets
+        remaining = [snapshot for snapshot in snapshots if first_offset <= snapshot <= offset]
+        has_later_snapshot = max(snapshots, default=0) > offset
+        if has_later_snapshot and self._first_readable(reversed(remaining)) is None:
+            # Damage must be found now, while the later snapshots can still supply an estimate.
+            while remaining:
+                self._drop(remaining.pop(), "it is damaged or missing")
         fallback = None
-        if not any(first_offset <= snapshot <= offset for snapshot in snapshots):
+        if not remaining:
             fallback = self._base_without_snapshot(first_offset, snapshots, current)
             fallback = _without_outdated(fallback, current, compacted_below)
+            if is_tiered and fallback.entries:
+                # Without any snapshot, recovery, uploads and new replicas would know no offloaded batch.
+                self.snapshots.insert(first_offset, encode(fallback.entries))
         self.snapshots.remove_above(offset)
         return fallback
 
@@ -224,12 +246,13 @@ class ProducerHistory:
                     raise CorruptSnapshot(f"the log starts at {first_offset}")
                 entries = decode(self.snapshots.read(offset))
             except (FileNotFoundError, CorruptSnapshot) as error:
-                logger.warning(
-                    "%s/%d: dropping the producer snapshot: %s", self.snapshots.directory, offset, error
-                )
-                self.snapshots.remove(offset)
+                self._drop(offset, str(error))
             else:
                 yield Base(offset, entries)
+
+    def _drop(self, offset: int, reason: str) -> None:
+        logger.warning("%s/%d: dropping the producer snapshot: %s", self.snapshots.directory, offset, reason)
+        self.snapshots.remove(offset)
 
 
 def entries_below(entries: Iterable[ProducerEntry], offset: int) -> list[ProducerEntry]:
@@ -276,7 +299,34 @@ def _without_outdated(estimate: Base, current: ProducerState, compacted_below: i
     return estimate._replace(entries=entries)
 
 
-def _forget_compacted_transactions(producers: ProducerState, previous: ProducerState, offset: int) -> None:
+def forget_compacted_transactions(
+    producers: ProducerState, segments: list[Segment], removed_below: int
+) -> None:
+    """Forget the transactions that a replay from an old snapshot has left open, because their markers were compacted.
+
+    Compaction removes a marker only after all batches of its transaction, and removes no batch of an open transaction.
+    Markers may be missing below `removed_below`. Raises DiskError.
+    """
+    for entry in producers.open_transactions():
+        is_in_range = segments[0].base_offset <= entry.txn_first_offset <= entry.last_offset < removed_below
+        if is_in_range and _is_batch_removed(segments, entry.last_offset):
+            producers.forget_transaction(entry)
+
+
+def _is_batch_removed(segments: list[Segment], offset: int) -> bool:
+    """Return whether no batch contains `offset`. Damage proves no removal."""
+    segment = segments_between(segments, offset, offset + 1)[0]
+    if segment.damage:
+        return False
+    try:
+        position = segment.position_of(offset)
+        return position == segment.size or segment.header_at(position).base_offset > offset
+    except CorruptBatch as error:
+        logger.warning("cannot find the last batch of an open transaction: %s", error)
+        return False
+
+
+def _forget_ended_transactions(producers: ProducerState, previous: ProducerState, offset: int) -> None:
     """Forget the transactions below `offset` that have ended in `previous`, because compaction removed their markers."""
     open_ids = {entry.producer_id for entry in previous.open_transactions()}
     for entry in producers.open_transactions():

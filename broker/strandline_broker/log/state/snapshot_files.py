@@ -152,8 +152,8 @@ class SnapshotFiles:
         inline_error = self._changes.add(write_snapshot, remove_oldest, discard, background=True)
         return ClosedFile(self._disk, path) if inline_error is None else None
 
-    def insert(self, offset: int, data: bytes, check_transactions: Callable[[], None]) -> None:
-        """Like `write`, for the missing snapshot at the next local start. The step also makes the file durable."""
+    def insert(self, offset: int, data: bytes, check_transactions: Callable[[], None] = lambda: None) -> None:
+        """Like `write`, for the missing snapshot at the current or next local start. The step also makes the file durable."""
 
         def write_snapshot() -> None:
             check_transactions()
@@ -161,7 +161,6 @@ class SnapshotFiles:
 
         if offset in self.offsets:
             return
-        self._next_start = offset
         self._begin_write(offset, data)
         done, discard = partial(self._end_write, offset, data), partial(self._discard, offset, data)
         self._changes.add(write_snapshot, done, discard, background=True)

@@ -10,6 +10,8 @@ from tests.virtual.sim_disk import SimDisk
 
 from strandline_broker.log.housekeeping.retention import delete_oldest
 from strandline_broker.log.log import Log
+from strandline_broker.log.producers import NO_OFFSET, decode, snapshot_path
+from strandline_broker.tiering.past_producers import producers_at
 
 CONFIG = replace(COMPACT, segment_bytes=1 << 20)
 IDLE_PRODUCER_ID = 20
@@ -85,7 +87,7 @@ def test_a_crash_between_a_repair_and_its_verification_hides_no_abort(has_second
     assert aborted(restart(log)) == [(7, 1, marker_offset)]
 
 
-def test_estimated_producers_and_aborts_survive_a_restart_after_the_next_roll():
+def test_estimated_producers_and_aborts_survive_a_restart():
     log = log_with_idle_producer()
     write(log, 7, 0, b"k", b"offloaded")
     log.roll(NOW_MS)
@@ -93,7 +95,6 @@ def test_estimated_producers_and_aborts_survive_a_restart_after_the_next_roll():
     end(log, 7)
     offload(log, 2)
     log.replay_producers(2, log.end_offset)
-    log.roll(NOW_MS)
     log = restart(log)
     assert log.producers.get(IDLE_PRODUCER_ID) is not None
     assert aborted(log) == [(7, 1, 3)]
@@ -112,13 +113,20 @@ def test_a_truncation_does_not_load_the_snapshot_that_a_repair_is_replacing():
     assert log.producers.get(IDLE_PRODUCER_ID) is not None
 
 
-def test_an_estimate_does_not_become_the_snapshot_at_the_first_segment():
+def test_an_estimate_survives_the_next_offloading_and_a_crash():
     log = log_with_misread_transaction()
     log.roll(NOW_MS)
     log.replay_producers(1, log.end_offset)
     assert delete_oldest(log, 1)
-    assert log.snapshots.offsets == []
-    assert log.producers.get(IDLE_PRODUCER_ID) is not None
+    assert restart(log).producers.get(IDLE_PRODUCER_ID) is not None
+
+
+def test_an_estimate_is_not_stored_while_a_later_snapshot_remains():
+    log = log_with_offloaded_transaction()
+    log.snapshots.remove(2)
+    append(log, make_batch())
+    log.truncate_to(4)
+    assert restart(log).snapshots.offsets == [4]
 
 
 def test_a_sequence_from_before_an_offloaded_gap_is_not_carried_over():
@@ -154,3 +162,46 @@ def test_a_sequence_from_before_a_compacted_batch_is_not_carried_over():
     log.snapshots.remove_all()
     log.truncate_to(3)
     assert log.producers.validate_batch(IDLE_PRODUCER_ID, 0, 2, 0) is None
+
+
+def log_with_offloaded_transaction():
+    """Return a log that starts at offset 2, and has snapshots at 2 and 4. A transaction is open since offset 1."""
+    log = log_with_idle_producer()
+    write(log, 7, 0, b"k", b"offloaded")
+    log.roll(NOW_MS)
+    append(log, make_batch(), make_batch())
+    log.roll(NOW_MS)
+    log.sync()
+    delete_oldest(log, 2)
+    return log
+
+
+@pytest.mark.parametrize("is_damaged", [False, True], ids=["missing", "damaged"])
+@pytest.mark.parametrize("is_repair", [False, True], ids=["truncation", "repair"])
+def test_a_crash_after_the_removal_of_all_snapshots_forgets_no_offloaded_batch(is_repair, is_damaged):
+    log = log_with_offloaded_transaction()
+    if is_damaged:
+        dict(log.disk.files())[snapshot_path(log.directory, 2)].flip(20)
+    else:
+        log.snapshots.remove(2)
+    if is_repair:
+        log.replay_producers(3, log.end_offset)
+    else:
+        log.truncate_to(3)
+    assert decode(producers_at(log, log.segments, list(log.snapshots), 2)) == list(log.producers)
+    log = restart(log)
+    end(log, 7)
+    assert aborted(log) == [(7, 1, log.end_offset - 1)]
+    assert log.producers.get(IDLE_PRODUCER_ID) is not None
+
+
+def test_a_new_replica_gets_no_transaction_whose_damaged_marker_was_deleted():
+    log = open_log(SimDisk())
+    write(log, 7, 0, b"k", b"committed")
+    log.roll(NOW_MS)
+    end(log, 7, committed=True)
+    append(log, make_batch())
+    flip(log, log.active, PRODUCER_ID_POSITION)
+    log.advance_start(2)
+    (entry,) = decode(producers_at(log, log.segments, list(log.snapshots), 2))
+    assert entry.txn_first_offset == NO_OFFSET

@@ -55,7 +55,8 @@ def test_a_crash_after_a_repair_in_a_backlog_hides_no_abort():
     world.check_aborts()
 
 
-def test_a_repair_does_not_reopen_a_transaction_whose_marker_was_compacted():
+@pytest.mark.parametrize("next_event", ["none", "truncation", "crash"])
+def test_a_repair_does_not_reopen_a_transaction_whose_marker_was_compacted(next_event):
     world = Compacted(random.Random(0))
     write_segments(world, [TRANSACTIONAL_ID])
     world.write_marker(0, commits=True)
@@ -66,7 +67,20 @@ def test_a_repair_does_not_reopen_a_transaction_whose_marker_was_compacted():
     for day in range(4):
         clean(world.log, now_ms=NOW_MS + day * DAY_MS)
     world.log.replay_producers(2, world.log.end_offset)
+    if next_event == "truncation":
+        write_segments(world, [BUSY_ID])
+        world.truncate_to(world.log.end_offset - 1)
+    elif next_event == "crash":
+        world.open(world.disk.kill(), world.recovery_point)
     assert not world.log.producers.open_transactions()
+
+
+def test_a_transaction_stays_open_in_a_log_that_only_counts_as_compacted():
+    world = Compacted(random.Random(0))
+    write_segments(world, [TRANSACTIONAL_ID, BUSY_ID, BUSY_ID])
+    world.log.compaction.reset(3)
+    world.truncate_to(2)
+    world.check()
 
 
 @pytest.mark.parametrize(
