@@ -56,6 +56,7 @@ from strandline_broker.log.batches.validate import validate_client_batch
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.disk.changes import ATTEMPTS, FileChanges, attempt
 from strandline_broker.log.disk.files import ClosedFile, FileCache
+from strandline_broker.log.disk.turns import Turns
 from strandline_broker.log.journal.tokens import MAX_ENTRY_BYTES, Group, Journal, Token
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
@@ -205,7 +206,7 @@ class RunningCleaning(Protocol):
 class LogServices:
     """What a log gets from its owner. No argument has a default, so the owner cannot forget one."""
 
-    __slots__ = ("in_background", "keeper", "request_sync", "spares")
+    __slots__ = ("in_background", "keeper", "request_sync", "spares", "turns")
 
     def __init__(
         self,
@@ -214,6 +215,7 @@ class LogServices:
         in_background: Callable[[Callable[[], None]], object],
         request_sync: Callable[[Log], object],
         spares: Spares | None,
+        turns: Turns,
     ) -> None:
         self.keeper = keeper
         """Stores the recovery point. None for a log outside a data directory, which has no checkpoints."""
@@ -223,6 +225,8 @@ class LogServices:
         """Schedules a sync, normally `Flusher.request`."""
         self.spares = spares
         """The source of new segment files while the log's file changes are not inline."""
+        self.turns = turns
+        """Limits how many logs rebuild a producer snapshot at the same moment."""
 
 
 def _run_now(job: Callable[[], None]) -> None:
@@ -289,6 +293,7 @@ class Log:
         "staged",
         "sync_round",
         "synced_end",
+        "turns",
         "watcher",
     )
 
@@ -318,6 +323,7 @@ class Log:
             SnapshotFiles(self.disk, self.changes, directory, lambda: bool(self.failed))
         )
         self.spares: Spares | None = services.spares
+        self.turns: Turns = services.turns
         self.on_written: Callable[[], object] = lambda: None
         """Called when a step has advanced `written_end`."""
         self.pause_count = 0
@@ -370,7 +376,9 @@ class Log:
         if files is None:
             files = FileCache(disk, _SMALL_CACHE_FILES)
         if services is None:
-            services = LogServices(keeper=None, in_background=_run_now, request_sync=_skip_sync, spares=None)
+            services = LogServices(
+                keeper=None, in_background=_run_now, request_sync=_skip_sync, spares=None, turns=Turns()
+            )
         log = cls(files, directory, config, producer_expiration_ms, services)
         log.producers.committed_end = high_watermark
         try:

@@ -35,6 +35,7 @@ from strandline_broker.log.disk.shared_sync import (
     sync_together,
 )
 from strandline_broker.log.disk.spares import Spares
+from strandline_broker.log.disk.turns import Turns
 from strandline_broker.log.journal.ring_files import RingFiles
 from strandline_broker.log.log import Log, LogServices
 from strandline_broker.log.names import (
@@ -86,6 +87,7 @@ class LogManager:
         self.request_changes: Callable[[Log], object] | None = None
         """Schedules the file changes of the logs that are opened from now on. If None, the changes run inline."""
         self.spares = Spares(disk, root)
+        self.turns = Turns()
         self.rings = RingFiles(self.files, root)
         self.catalog = Catalog()
         self.checkpoints = CheckpointFiles(disk, root, self.catalog)
@@ -237,6 +239,7 @@ class LogManager:
                 in_background=self._in_background,
                 request_sync=self.request_sync,
                 spares=self.spares if self.request_changes is not None else None,
+                turns=self.turns,
             ),
         )
         if replay.loss is not None:

@@ -959,6 +959,7 @@ class Broker:
         self.audit.report_dropped()
 
         # Stop the background work.
+        self.logs.turns.stop()
         await self.replication.fetchers.close()
         await self.tasks.cancel()
         if bucket is not None:

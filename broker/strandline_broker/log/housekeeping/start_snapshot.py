@@ -4,7 +4,8 @@ The roll has usually written that snapshot. It is missing if recovery or a repai
 to keep. The offloading then waits for a *rebuild*, which replays the batches since the previous snapshot.
 
 A rebuild is a series of short steps in the log's `FileChanges`, because a roll and its acknowledgements wait for all
-earlier steps. If the rebuild fails, for example at a damaged range, the offloading continues without the snapshot.
+earlier steps. The logs of a broker take turns (`disk/turns.py`), because an upgrade or a crash affects many at once.
+If the rebuild fails, for example at a damaged range, the offloading continues without the snapshot.
 """
 
 from __future__ import annotations
@@ -82,12 +83,14 @@ class _Rebuild:
         """Queue the first step, or run all steps if the log's changes are inline."""
         changes = self._log.changes
         self._log.history.begin_rebuild(self._offset)
-        changes.add(
-            self._complete if changes.is_inline else self._advance,
-            self._continue,
-            self._give_up,
-            background=True,
-        )
+        if changes.is_inline:
+            changes.add(self._complete, self._continue, self._give_up)
+        else:
+            self._log.turns.request(changes, self._add_step)
+
+    def _add_step(self) -> None:
+        if not self._is_cancelled:
+            self._log.changes.add(self._advance, self._continue, self._give_up, background=True)
 
     def _complete(self) -> None:
         while self._snapshot is None:
@@ -161,7 +164,7 @@ class _Rebuild:
         elif log.changes.is_inline or log.cleaning is not None:
             log.history.cancel_rebuild()  # the log is closing, or its segments are being replaced
         else:
-            log.changes.add(self._advance, self._continue, self._give_up, background=True)
+            log.turns.request(log.changes, self._add_step)
 
     def _give_up(self, error: OSError) -> None:
         if not self._is_cancelled:

@@ -7,6 +7,7 @@ from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.virtual.sim_disk import SimDisk
 
 from strandline_broker.log.config import LogConfig
+from strandline_broker.log.disk.turns import MAX_TURNS
 from strandline_broker.log.housekeeping import start_snapshot
 from strandline_broker.log.housekeeping.retention import delete_oldest
 from strandline_broker.log.log import Log
@@ -31,6 +32,10 @@ def tiered_log(segment_count):
 def log(monkeypatch):
     """A log without snapshots, whose steps wait for `run_steps` and replay one batch each."""
     monkeypatch.setattr(start_snapshot, "STEP_BYTES", 1)
+    return log_without_snapshots()
+
+
+def log_without_snapshots():
     log = tiered_log(4)
     log.snapshots.remove_all()
     log.changes.schedule = lambda: None
@@ -86,6 +91,28 @@ def test_a_failed_rebuild_does_not_block_offloading(log, is_damaged):
         log.disk.fail_next("datasync", errno.ENOSPC, path_part=".snapshot")
     assert [offload(log, 2), offload(log, 2)] == [0, 4]
     assert (log.snapshots.offsets, log.failed) == ([], "")
+
+
+@pytest.mark.parametrize("failed_count", [0, MAX_TURNS + 1])
+def test_the_rebuilds_of_many_logs_take_turns(log, failed_count):
+    logs = [log_without_snapshots() for _ in range(10)]
+    for other in logs:
+        other.turns = log.turns
+        delete_oldest(other, 2)
+    for other in logs[:failed_count]:
+        other.fail("a sync failed")
+        other.changes.cancel(OSError())
+    while busy_logs := [other for other in logs if other.changes.pending]:
+        assert len(busy_logs) <= MAX_TURNS
+        run_steps(busy_logs[0])
+    assert {offload(other, 2) for other in logs[failed_count:]} == {4}
+
+
+def test_a_shutdown_waits_for_only_one_step_of_a_rebuild(log):
+    delete_oldest(log, 3)
+    log.turns.stop()
+    run_steps(log)
+    assert log.changes.added == 1
 
 
 def test_a_truncation_cancels_a_rebuild(log):
