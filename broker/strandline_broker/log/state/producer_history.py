@@ -34,6 +34,7 @@ from strandline_broker.log.producers import (
 )
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.log.state.memory_snapshots import MemorySnapshots
+from strandline_broker.log.state.transactions import DamagedIndex
 from strandline_broker.seams.threads import sharing_gil
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.segments.segment import Segment
     from strandline_broker.log.state.snapshot_files import SnapshotFiles
+    from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_broker.wire.batch import BatchHeader
 
 logger = logging.getLogger(__name__)
@@ -204,6 +206,8 @@ class ProducerHistory:
         if not remaining:
             fallback = self._base_without_snapshot(first_offset, snapshots, current)
             fallback = _without_outdated(fallback, current, compacted_below)
+            if is_tiered and not fallback.is_exact:
+                fallback = _with_aborted_transactions(fallback, segments)
             if is_tiered and fallback.entries:
                 # Without any snapshot, recovery, uploads and new replicas would know no offloaded batch.
                 self.snapshots.insert(first_offset, encode(fallback.entries))
@@ -297,6 +301,40 @@ def _without_outdated(estimate: Base, current: ProducerState, compacted_below: i
         if entry.producer_id in uncompacted_ids and entry.last_offset >= complete_from
     ]
     return estimate._replace(entries=entries)
+
+
+def _with_aborted_transactions(estimate: Base, segments: list[Segment]) -> Base:
+    """Add the transactions that were open at the estimate's offset and have been aborted since.
+
+    Recovery replaces index entries with those of its replay, which would otherwise not cover the offloaded records.
+    """
+    entries = {entry.producer_id: entry for entry in estimate.entries}
+    for aborted in _aborted_across(segments, estimate.offset):
+        entry = entries.get(aborted.producer_id) or ProducerEntry(aborted.producer_id)
+        entries[entry.producer_id] = ProducerEntry(
+            entry.producer_id,
+            entry.epoch,
+            entry.batches,
+            entry.last_timestamp,
+            entry.coordinator_epoch,
+            aborted.first_offset,
+        )
+    return estimate._replace(entries=list(entries.values()))
+
+
+def _aborted_across(segments: list[Segment], offset: int) -> Iterator[AbortedTransaction]:
+    """Yield the indexed aborts whose transactions were open at `offset`. Raises DiskError."""
+    for segment in segments:
+        if segment.transactions is None:
+            continue
+        try:
+            aborted, is_complete = segment.transactions.overlapping(offset, offset)
+        except DamagedIndex as error:
+            logger.warning("%s: estimating the producers without its aborts: %s", segment.path, error)
+            continue
+        yield from aborted
+        if is_complete:
+            return
 
 
 def forget_compacted_transactions(

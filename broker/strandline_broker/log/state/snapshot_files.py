@@ -153,7 +153,7 @@ class SnapshotFiles:
         return ClosedFile(self._disk, path) if inline_error is None else None
 
     def insert(self, offset: int, data: bytes, check_transactions: Callable[[], None] = lambda: None) -> None:
-        """Like `write`, for the missing snapshot at the current or next local start. The step also makes the file durable."""
+        """Like `write`, for the missing snapshot at a local start. The step also makes the file durable."""
 
         def write_snapshot() -> None:
             check_transactions()

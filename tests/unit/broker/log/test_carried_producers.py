@@ -87,17 +87,19 @@ def test_a_crash_between_a_repair_and_its_verification_hides_no_abort(has_second
     assert aborted(restart(log)) == [(7, 1, marker_offset)]
 
 
-def test_estimated_producers_and_aborts_survive_a_restart():
+@pytest.mark.parametrize("local_batches", [1, 5])
+def test_estimated_producers_and_aborts_survive_a_restart(local_batches):
     log = log_with_idle_producer()
     write(log, 7, 0, b"k", b"offloaded")
     log.roll(NOW_MS)
-    write(log, 7, 1, b"k", b"local")
+    for sequence in range(1, local_batches + 1):
+        write(log, 7, sequence, b"k", b"local")
     end(log, 7)
     offload(log, 2)
     log.replay_producers(2, log.end_offset)
     log = restart(log)
     assert log.producers.get(IDLE_PRODUCER_ID) is not None
-    assert aborted(log) == [(7, 1, 3)]
+    assert aborted(log) == [(7, 1, 2 + local_batches)]
 
 
 def test_a_truncation_does_not_load_the_snapshot_that_a_repair_is_replacing():
