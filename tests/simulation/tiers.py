@@ -73,8 +73,8 @@ class Tiers:
             missing.append(f"the tiering of {name} is {state.phase.value}: {state.problem}")
         elif state.may_write and state.published is not None:
             sealed = leader.log.active.base_offset
-            if leader.high_watermark >= sealed > state.published.end_offset:
-                missing.append(f"{name} is uploaded to {state.published.end_offset} of {sealed}")
+            if leader.high_watermark >= sealed > state.published.upload_from:
+                missing.append(f"{name} is uploaded to {state.published.upload_from} of {sealed}")
         return missing
 
     def failing(self, leader: Partition) -> bool:
