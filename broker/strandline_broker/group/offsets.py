@@ -709,9 +709,9 @@ def _is_expired(group: Group, value: OffsetValue, cluster: ClusterMetadata, out:
     if value.expire_timestamp_ms != -1:
         start_ms, deadline_ms = value.commit_timestamp_ms, value.expire_timestamp_ms
     overdue_ms = out.now_ms - deadline_ms
-    return overdue_ms >= 0 and overdue_ms >= cluster.suspension.total_stopped_ms(
-        out.now_ms, after_ms=start_ms
-    )
+    if overdue_ms < 0 or cluster.suspension is None:
+        return overdue_ms >= 0
+    return overdue_ms >= cluster.suspension.total_stopped_ms(out.now_ms, after_ms=start_ms)
 
 
 def expire_group(

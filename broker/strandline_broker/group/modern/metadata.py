@@ -14,11 +14,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.wire.primitives import INT32
-from strandline_cluster.lifecycle.suspension import Suspension
+
+if TYPE_CHECKING:
+    from strandline_cluster.lifecycle.suspension import Suspension
 
 _HALF_INT64 = 1 << 63
 _MAX_INT32 = (1 << 31) - 1
@@ -51,8 +53,8 @@ class ClusterMetadata:
         """By group id, the configs that are set for that group, such as `consumer.session.timeout.ms`."""
         self.purged_ids: Collection[UUID] = ()
         """The topics that were recently purged. Unlike a topic that is only deleted, these cannot be undeleted."""
-        self.suspension = Suspension()
-        """Tells when the cluster was suspended. Offsets do not age meanwhile."""
+        self.suspension: Suspension | None = None
+        """Tells when the cluster was suspended. Offsets do not age meanwhile. None until the coordinator sets it."""
         self.version = 0
         """Increases with every change of a topic."""
         self.pattern_version = pattern_version
