@@ -194,6 +194,14 @@ def test_a_named_topic_that_has_opted_out_or_is_internal_fails(bucket):
     assert "only internal topics" in problem
 
 
+@pytest.mark.usefixtures("without_broker")
+@pytest.mark.parametrize(("target", "warns"), [("point", False), ("newest", True)])
+def test_a_drill_without_a_point_warns_that_it_cannot_see_blocked_uploads(bucket, target, warns):
+    report, _ = drill(bucket, "--recovery-target", target)
+    assert not report["problems"]
+    assert ("looks idle" in str(report["warnings"])) == warns
+
+
 def test_bugs_in_the_restore_fail_the_drill(bucket, monkeypatch):
     plan_topics = copy.plan_topics
 

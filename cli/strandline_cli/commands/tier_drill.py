@@ -74,9 +74,8 @@ def _scratch_location(given: str | None, source: BucketLocation) -> BucketLocati
     """Parse --scratch. Raises UsageError."""
     try:
         name = given or tempfile.gettempdir()
-        if ":/" in name.removeprefix(
-            DIRECTORY_SCHEME
-        ):  # A URL that lacks a slash must not become a directory.
+        # A URL that lacks a slash must not become a directory.
+        if ":/" in name.removeprefix(DIRECTORY_SCHEME):
             BucketUrl.parse(name)
             tempfile.gettempdir()  # The broker's volume is local in any case.
     except ValueError as error:

@@ -350,11 +350,13 @@ def _warnings(copy: Copy, promise: Promise) -> Iterator[str]:
         yield f"these topics have opted out of uploads: {first_names(promise.opted_out)}"
     if copy.undescribed:
         yield f"these topics have no topic manifest yet: {first_names(copy.undescribed)}"
+    if copy.state.point is None:
+        yield "without a restore point, a partition that cannot upload looks idle; check the condition TieringProtected"
+        return
     names = {topic.topic_id: name for name, topic in promise.topics.items()}
-    reasons = copy.state.point.uncovered if copy.state.point else {}
     uncovered = [
         f"{names[topic_id]}-{index} ({reason})"
-        for (topic_id, index), reason in reasons.items()
+        for (topic_id, index), reason in copy.state.point.uncovered.items()
         if topic_id in names and reason != OPTED_OUT
     ]
     if uncovered:
