@@ -19,8 +19,10 @@ FORMAT_8: Final = 8
 """The retention grace period, declared group configs, counts of skipped records, and the write-back of lost slices."""
 FORMAT_9: Final = 9
 """The journal, merged objects, join offsets, and the demotion of slow brokers."""
+FORMAT_10: Final = 10
+"""Tails between restore points."""
 
-FORMAT_VERSION: Final = FORMAT_9
+FORMAT_VERSION: Final = FORMAT_10
 """The version that this broker announces."""
 
 

@@ -52,6 +52,7 @@ _CLIENT_OPTIONS = ("SERVER", "PROPERTIES", "DEV_HOST", "COMPILE")
 _SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TCP|UDP|SCTP)(_.*)?")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
 
+MIN_TAIL_INTERVAL_MS = 1_000
 DIRECTORY_PREFIX = "dir:"
 
 # Kafka's class names for the two replica selectors that `replica_selector_class` accepts.
@@ -166,12 +167,27 @@ class TieringConfig:
     tiering_restore_point_interval_ms: int = key(
         -1,
         "Interval between restore points, which counts as at least 1 s, or 0 for none. "
-        "With -1, a cluster that uses transactions takes them at the "
+        "With -1, a cluster that uses transactions or tails takes them at the "
         "interval of the upload deadline, between a minute and a day. "
         "Each point uploads every partition that "
         "has new records, and deletions in the bucket wait for the next point.",
         minimum=-1,
         maximum=7 * 24 * 3_600_000,
+    )
+    tiering_tail_interval_ms: int = key(
+        0,
+        "Interval between tails, which store all new records and offsets between restore points. A restore then loses "
+        "little more than this time. It is at least 1000, or 0 for no tails. Each tail writes one object for each broker "
+        "and one more, and pauses the commits of transactions briefly.",
+        minimum=0,
+        maximum=3_600_000,
+    )
+    tiering_tail_span_ms: int = key(
+        0,
+        "How long tails may replace restore points and the upload deadline, which saves requests. Exports from the "
+        "bucket and the erasure of deleted records then lag by this time. With 0, both keep their own intervals.",
+        minimum=0,
+        maximum=24 * 3_600_000,
     )
     tiering_uploads_max: int = key(
         4, "Maximum number of concurrent segment uploads per broker.", minimum=1, maximum=64
@@ -248,6 +264,7 @@ class TieringConfig:
                 f"{self.tiering_disk_refuse_percent}"
             )
         self.parse_encryption()
+        self._check_tails()
         bucket = self.tiering_bucket
         if bucket is None:
             return
@@ -260,6 +277,18 @@ class TieringConfig:
             BucketUrl.parse(bucket)
         except ValueError as error:
             raise ValueError(f"tiering_bucket: {error}") from None
+
+    def _check_tails(self) -> None:
+        interval_ms = self.tiering_tail_interval_ms
+        if 0 < interval_ms < MIN_TAIL_INTERVAL_MS:
+            raise ValueError(
+                f"tiering_tail_interval_ms: {interval_ms} is below {MIN_TAIL_INTERVAL_MS}; set 0 to turn tails off"
+            )
+        if interval_ms and self.tiering_restore_point_interval_ms == 0:
+            raise ValueError(
+                "tiering_tail_interval_ms: tails continue a restore point, but tiering_restore_point_interval_ms=0 "
+                "turns those off; remove one of the two settings"
+            )
 
     def _check_directory_bucket(self, path: str) -> None:
         if not path.strip():

@@ -51,6 +51,19 @@ class PointState(NamedTuple):
     """Descriptions of those partitions, and also of the partitions that follow a mirror's source."""
     problem: str = ""
     """Why the last attempts have failed."""
+    tail_interval_ms: int = 0
+    """The interval between tails, or 0 if they are off. Earlier versions ignore this field and the following ones."""
+    tail_at_ms: int = 0
+    """When the last announced tail was taken, or 0 if a restore could use none. It is renewed once a minute."""
+    tail_problem: str = ""
+    """Why tails have stopped or keep failing, as a clause."""
+    are_tails_too_large: bool = False
+    """Whether tails have stopped because of their size, which is no fault."""
+
+    @property
+    def restorable_at_ms(self) -> int:
+        """The time to which a restore returns at least, or 0 if there is no point."""
+        return max(self.taken_at_ms, self.tail_at_ms) if self.taken_at_ms else 0
 
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest point, or how long points have been on if there is none."""

@@ -39,6 +39,10 @@ from crc32c import crc32c
 _HEAD = struct.Struct(">4sHHI")
 _CHECKSUM = struct.Struct(">I")
 HEADER_SIZE = _HEAD.size + _CHECKSUM.size
+_JSON_LENGTH = struct.Struct(">I")
+
+MALFORMED = (ValueError, TypeError, KeyError, AttributeError, struct.error)
+"""The errors that a decoder causes when it unpacks a body of the wrong shape. It must turn them into FormatError."""
 
 # The highest version that fits into the header, and the highest integer that a JSON field may have.
 _MAX_VERSION = 0xFFFF
@@ -94,6 +98,28 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
             f"{_format_name(magic)} of version {found_version}: this release reads up to {version}; upgrade first"
         )
     return body
+
+
+def seal_with_head(
+    magic: bytes, version: int, head: Mapping[str, Any], parts: Sequence[bytes]
+) -> tuple[bytes, ...]:
+    """Return the parts of an object whose body is the length of a JSON head (u32), that head, and then `parts`."""
+    encoded_head = orjson.dumps(head)
+    body = [_JSON_LENGTH.pack(len(encoded_head)), encoded_head, *parts]
+    return header_of(magic, version, body), *body
+
+
+def unseal_with_head(magic: bytes, version: int, data: bytes) -> tuple[Any, memoryview]:
+    """Return the head and the remaining bytes of an object from `seal_with_head`. Raises as `unseal` does."""
+    body = unseal(magic, version, data)
+    try:
+        head_end = _JSON_LENGTH.size + _JSON_LENGTH.unpack_from(body)[0]
+        head = orjson.loads(body[_JSON_LENGTH.size : head_end])
+    except MALFORMED as error:
+        raise FormatError(f"{_format_name(magic)}: {error!r}") from error
+    if head_end > len(body):
+        raise FormatError(f"{_format_name(magic)}: its head is longer than its body")
+    return head, body[head_end:]
 
 
 def check_envelope(data: bytes) -> None:
@@ -205,6 +231,11 @@ def number(value: object, where: str, *, least: int = 0) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= _MAX_INT:
         raise FormatError(f"{where}: {value!r} is not an integer of at least {least}")
     return value
+
+
+def numbers(*values: object) -> tuple[int, ...]:
+    """Return the values if all are non-negative 64-bit integers. Raises FormatError."""
+    return tuple(number(value, "a field") for value in values)
 
 
 def uuid(value: object, where: str) -> UUID:

@@ -15,6 +15,8 @@ between typed names and keys. Keys are relative to the object store, which adds 
     <cluster id>/points/<epoch>-<sequence>/<broker id>.part
     <cluster id>/stamps/<number>-<token>
     <cluster id>/stamps/contested-<token>
+    <cluster id>/tails/<epoch>-<sequence>-<broker id>-<number>.batches
+    <cluster id>/tails/<epoch>-<sequence>.tail
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
     <cluster id>/topics/<topic>-<topic id>/<partition>/manifests/<epoch>-<sequence>.manifest
@@ -58,6 +60,7 @@ OFFSETS = "offsets/"
 TOPIC_MANIFESTS = "topic/"
 """Prefix of the topic manifests within a topic."""
 POINT_SUFFIX = ".point"
+TAIL_SUFFIX = ".tail"
 
 _SEGMENT_PATTERN = re.compile(rf"{_OBJECT}\.seg")
 _PAGE_PATTERN = re.compile(rf"pages/{_OBJECT}\.page")
@@ -70,6 +73,9 @@ _INVENTORY_PATTERN = re.compile(
     rf"{_UUID}/cluster/inventory/(?P<broker>{_PARTITION})/(?P<sequence>[0-9]{{10}})-(?P<digest>[0-9a-f]+)\.inventory"
 )
 _POINT_PATTERN = re.compile(rf"{_UUID}/points/{_VERSIONED}(?:\.point|/(?:{_PARTITION})\.part)")
+_TAIL_PATTERN = re.compile(
+    rf"{_UUID}/tails/{_VERSIONED}(?:\.tail|-(?:{_PARTITION})-(?:{_PARTITION})\.batches)"
+)
 _STAMP_PATTERN = re.compile(rf"{_UUID}/stamps/(?P<number>[0-9]{{1,19}})-(?P<token>[0-9a-f]+)")
 _CONTEST_PATTERN = re.compile(rf"{_UUID}/stamps/contested-(?P<token>[0-9a-f]{{8}})")
 _PREFIX_PATTERN = re.compile(
@@ -197,7 +203,8 @@ class InventoryName(NamedTuple):
 class PointName(NamedTuple):
     """A restore point, which is a consistent state of all partitions. Readers use the greatest name.
 
-    Each broker stores its share of the point in a separate object, called a part. See `restore_point`.
+    Each broker stores its share of the point in a separate object, called a part. See `restore_point`. Tails take their
+    names from the same counter, so a higher name of either kind has a later cut.
     """
 
     epoch: int
@@ -210,6 +217,14 @@ class PointName(NamedTuple):
     def part_key(self, cluster_id: UUID, broker_id: int) -> str:
         """Return the key of one broker's part of this point."""
         return f"{points_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}/{broker_id}.part"
+
+    def tail_key(self, cluster_id: UUID) -> str:
+        """Return the key of the object that completes the tail of this name."""
+        return f"{tails_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}{TAIL_SUFFIX}"
+
+    def batches_key(self, cluster_id: UUID, broker_id: int, number: int) -> str:
+        """Return the key of one of the objects that a broker stores for the tail of this name."""
+        return f"{tails_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}-{broker_id}-{number}.batches"
 
 
 Name: TypeAlias = SegmentName | PageName | ManifestName | ClaimName | OffsetsName
@@ -392,6 +407,18 @@ def point_key_of_part(key: str) -> str | None:
 def parse_point_key(key: str) -> PointName | None:
     """Return the name of the restore point to which a point or part belongs, or None for any other key."""
     match = _POINT_PATTERN.fullmatch(key)
+    pair = _epoch_and_sequence(match) if match is not None else None
+    return PointName(*pair) if pair is not None else None
+
+
+def tails_prefix(cluster_id: UUID) -> str:
+    """Return the prefix of the objects of a cluster's tails."""
+    return f"{cluster_id}/tails/"
+
+
+def parse_tail_key(key: str) -> PointName | None:
+    """Return the name of the tail to which an object belongs, or None for any other key."""
+    match = _TAIL_PATTERN.fullmatch(key)
     pair = _epoch_and_sequence(match) if match is not None else None
     return PointName(*pair) if pair is not None else None
 

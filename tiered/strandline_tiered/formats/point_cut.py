@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import ManifestName
 from strandline_tiered.formats.manifest import Entry
+
+_MAX_PRODUCER_EPOCH = (1 << 15) - 1
+"""Kafka stores a producer epoch as an i16."""
 
 
 class OpenTransaction(NamedTuple):
@@ -22,6 +26,13 @@ class Cut(NamedTuple):
     end_offset: int
     manifest: ManifestName | None = None
     open_transactions: tuple[OpenTransaction, ...] = ()
+
+
+def check_cut(cut: Cut) -> None:
+    """Raise FormatError if a decoded cut lists a transaction that cannot be open there."""
+    for transaction in cut.open_transactions:
+        if transaction.first_offset >= cut.end_offset or transaction.producer_epoch > _MAX_PRODUCER_EPOCH:
+            raise FormatError(f"{transaction} cannot be open at offset {cut.end_offset}")
 
 
 class Derivation(NamedTuple):

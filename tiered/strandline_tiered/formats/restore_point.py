@@ -13,7 +13,6 @@ previous point. If a part does so and the bucket has no point object at all, a p
 
 from __future__ import annotations
 
-import struct
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
@@ -24,8 +23,9 @@ import orjson
 from strandline_tiered.formats import envelope
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import ManifestName, PointName, parse_point_key, points_prefix
+from strandline_tiered.formats.log_ends import LogEnds, ends_of, ends_to_json
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, decode_offsets
-from strandline_tiered.formats.point_cut import Cut, OpenTransaction
+from strandline_tiered.formats.point_cut import Cut, OpenTransaction, check_cut
 from strandline_tiered.protocol.newest_objects import delete_all, load_newest
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
@@ -39,12 +39,6 @@ POINTS_FAILED = "no newer point could be taken"
 
 MAX_LOADED_POINTS = 100
 """A replica of a bucket may keep every point that was ever stored, so `load_points` reads only the highest ones."""
-
-_LENGTH = struct.Struct(">I")
-_MAX_PRODUCER_EPOCH = (1 << 15) - 1
-"""Kafka stores a producer epoch as an i16."""
-_MALFORMED = (ValueError, TypeError, KeyError, AttributeError, struct.error)
-"""The errors that the decoders cause when they unpack a body of the wrong shape. They become FormatError."""
 
 PartitionId: TypeAlias = tuple[UUID, int]
 """A topic id and a partition index."""
@@ -67,6 +61,7 @@ class Point:
     - `topics`: the topics that existed and were not deleted.
     - `uncovered`: the reason for each partition that the point does not cover, even if a part has its cut.
     - `withdrawn`: why the cluster stopped keeping points. A withdrawn point covers nothing.
+    - `ends`: where the first tail after the point may start. It is None if the writer took no tails.
     """
 
     name: PointName
@@ -76,6 +71,7 @@ class Point:
     topics: Mapping[UUID, PointTopic] = field(default_factory=dict)
     uncovered: Mapping[PartitionId, str] = field(default_factory=dict)
     withdrawn: str = ""
+    ends: LogEnds | None = None
 
 
 class Part(NamedTuple):
@@ -103,6 +99,19 @@ def reasons_of(grouped: Mapping[str, Mapping[str, Sequence[int]]]) -> dict[Parti
     }
 
 
+def topics_to_json(topics: Mapping[UUID, PointTopic]) -> dict[str, list[Any]]:
+    """Return the JSON form of `Point.topics`, which is {topic id: [name, partitions]}."""
+    return {str(topic_id): list(topic) for topic_id, topic in topics.items()}
+
+
+def topics_of(topics: Mapping[str, Sequence[Any]]) -> dict[UUID, PointTopic]:
+    """Return the inverse of `topics_to_json`."""
+    return {
+        envelope.uuid(topic_id, "topic id"): PointTopic(str(name), envelope.number(count, "partitions"))
+        for topic_id, (name, count) in topics.items()
+    }
+
+
 def encode_point(point: Point) -> bytes:
     """Return the object's bytes."""
     body = {
@@ -111,10 +120,12 @@ def encode_point(point: Point) -> bytes:
         "takenAtMs": point.taken_at_ms,
         "expiresAtMs": point.expires_at_ms,
         "brokers": point.brokers,
-        "topics": {str(topic_id): list(topic) for topic_id, topic in point.topics.items()},
+        "topics": topics_to_json(point.topics),
         "uncovered": group_by_reason(point.uncovered),
         "withdrawn": point.withdrawn,
     }
+    if point.ends is not None:
+        body["ends"] = ends_to_json(point.ends)  # Earlier versions ignore this field.
     return envelope.encode(POINT_MAGIC, VERSION, body)
 
 
@@ -124,18 +135,16 @@ def decode_point(data: bytes) -> Point:
     try:
         fields = orjson.loads(body)
         return Point(
-            PointName(*_numbers(fields["epoch"], fields["sequence"])),
+            PointName(*envelope.numbers(fields["epoch"], fields["sequence"])),
             envelope.number(fields["takenAtMs"], "takenAtMs"),
             envelope.number(fields["expiresAtMs"], "expiresAtMs"),
-            _numbers(*fields["brokers"]),
-            {
-                envelope.uuid(topic_id, "topic id"): PointTopic(str(name), *_numbers(count))
-                for topic_id, (name, count) in fields["topics"].items()
-            },
+            envelope.numbers(*fields["brokers"]),
+            topics_of(fields["topics"]),
             reasons_of(fields["uncovered"]),
             str(fields["withdrawn"]),
+            ends_of(fields["ends"]) if "ends" in fields else None,
         )
-    except _MALFORMED as error:
+    except envelope.MALFORMED as error:
         raise FormatError(f"SLRP: {error!r}") from error
 
 
@@ -159,18 +168,16 @@ def encode_part(
         row = [index, cut.end_offset, manifest, transactions]
         topics.setdefault(str(topic_id), []).append(row)
     sizes = [[str(topic_id), sum(map(len, pieces))] for (topic_id, _), pieces in offsets.items()]
-    head = orjson.dumps({"cuts": topics, "offsets": sizes, "previous": list(previous), **name._asdict()})
-    body = [_LENGTH.pack(len(head)), head]
-    for pieces in offsets.values():
-        body.extend(pieces)
-    return envelope.header_of(PART_MAGIC, VERSION, body), *body
+    head = {"cuts": topics, "offsets": sizes, "previous": list(previous), **name._asdict()}
+    snapshots = [piece for pieces in offsets.values() for piece in pieces]
+    return envelope.seal_with_head(PART_MAGIC, VERSION, head, snapshots)
 
 
 def decode_part(name: PointName, data: bytes) -> Part:
     """Decode a part of the point `name`. Raises FormatError or its subclass UnsupportedVersion."""
-    body = envelope.unseal(PART_MAGIC, VERSION, data)
+    fields, body = envelope.unseal_with_head(PART_MAGIC, VERSION, data)
+    position = 0
     try:
-        fields, position = _head_of(body)
         cuts = {
             (envelope.uuid(topic_id, "topic id"), envelope.number(index, "partition")): _cut_of(*row)
             for topic_id, rows in fields["cuts"].items()
@@ -183,32 +190,20 @@ def decode_part(name: PointName, data: bytes) -> Part:
             position += size
         if (fields["epoch"], fields["sequence"]) != name or position != len(body):
             raise FormatError("it belongs to another point, or has extra bytes")
-    except _MALFORMED as error:
+    except envelope.MALFORMED as error:
         raise FormatError(f"SLRA: {error!r}") from error
     return Part(cuts, offsets)
-
-
-def _head_of(body: bytes | memoryview) -> tuple[dict[str, Any], int]:
-    """Return the JSON fields of a part, and the position after them."""
-    position = _LENGTH.size + _LENGTH.unpack_from(body)[0]
-    return orjson.loads(body[_LENGTH.size : position]), position
 
 
 def _cut_of(end_offset: int, manifest: Sequence[int], transactions: Sequence[Sequence[int]]) -> Cut:
     """Validate and convert a row that `encode_part` wrote, without its partition index. Raises FormatError."""
     cut = Cut(
         envelope.number(end_offset, "end offset"),
-        ManifestName(*_numbers(*manifest)) if manifest else None,
-        tuple(OpenTransaction(*_numbers(*transaction)) for transaction in transactions),
+        ManifestName(*envelope.numbers(*manifest)) if manifest else None,
+        tuple(OpenTransaction(*envelope.numbers(*transaction)) for transaction in transactions),
     )
-    for transaction in cut.open_transactions:
-        if transaction.first_offset >= cut.end_offset or transaction.producer_epoch > _MAX_PRODUCER_EPOCH:
-            raise FormatError(f"{transaction} cannot be open at offset {cut.end_offset}")
+    check_cut(cut)
     return cut
-
-
-def _numbers(*values: object) -> tuple[int, ...]:
-    return tuple(envelope.number(value, "a field") for value in values)
 
 
 async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | None:
@@ -265,10 +260,10 @@ async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
     # as well as the oldest.
     for key in dict.fromkeys((keys[0], keys[-1])):
         try:
-            fields, _ = _head_of(envelope.unseal(PART_MAGIC, VERSION, await store.get(key)))
+            fields, _ = envelope.unseal_with_head(PART_MAGIC, VERSION, await store.get(key))
             # (0, 0) means that there was no previous point.
             follows_a_point = any(fields["previous"])
-        except (NoSuchObject, FormatError, *_MALFORMED):
+        except (NoSuchObject, FormatError, *envelope.MALFORMED):
             continue  # An unreadable leftover proves nothing.
         if follows_a_point:
             raise FormatError(f"the .point object is missing from {prefix}, where {key} remains")

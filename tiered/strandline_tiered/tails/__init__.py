@@ -1,0 +1,1 @@
+"""Tails: the records that a cluster stores between its restore points (docs/design/tails.md)."""
