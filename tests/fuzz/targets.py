@@ -9,6 +9,7 @@ from tests.fuzz.mirror_targets import MIRROR_TARGETS
 from tests.fuzz.net_targets import NET_TARGETS
 from tests.fuzz.scanner_targets import SCANNER_TARGETS
 from tests.fuzz.segment_targets import SEGMENT_TARGETS
+from tests.fuzz.tail_targets import TAIL_TARGETS
 from tests.fuzz.tiered_targets import TIERED_TARGETS
 from tests.fuzz.wire_targets import WIRE_TARGETS
 
@@ -21,5 +22,6 @@ TARGETS = (
     *LOG_TARGETS,
     *MIRROR_TARGETS,
     *TIERED_TARGETS,
+    *TAIL_TARGETS,
     *SEGMENT_TARGETS,
 )
