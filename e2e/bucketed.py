@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import json
+import os
 import random
+import subprocess
+import sys
 import time
+from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -18,6 +23,40 @@ RECORD_BYTES = 2000
 SEGMENT_BYTES = 1 << 20
 Bucket = dict[str, str]
 """The values of E2E_S3_*: endpoint, host_endpoint, bucket, access_key and secret_key."""
+
+
+class Tier:
+    """`strandline tier` as an administrator runs it, with the kubeconfig and the bucket's credentials."""
+
+    def __init__(self, environment: Environment, bucket: Bucket, prefix: str) -> None:
+        self._options = (
+            "--bucket", f"s3://{bucket['bucket']}/{prefix}",
+            "--endpoint-url", bucket["host_endpoint"],
+            "--region", "us-east-1",
+        )  # fmt: skip
+        self._environment = {
+            **os.environ,
+            "KUBECONFIG": str(environment.kubeconfig),
+            "AWS_ACCESS_KEY_ID": bucket["access_key"],
+            "AWS_SECRET_ACCESS_KEY": bucket["secret_key"],
+        }
+
+    def __call__(self, command: str, *arguments: str) -> dict[str, Any]:
+        """Run the command and return its parsed JSON output."""
+        program = str(Path(sys.executable).with_name("strandline"))
+        done = subprocess.run(
+            [program, "tier", command, *self._options, *arguments, "--json"],
+            env=self._environment,
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        found: dict[str, Any] = json.loads(
+            done.stdout.splitlines()[-1] if command == "verify" else done.stdout
+        )
+        return found
 
 
 def secret(bucket: Bucket) -> dict[str, Any]:

@@ -87,6 +87,16 @@ def remove_namespace(kube: Kube, namespace: str, *, by_force: bool = True) -> No
     wait_for(lambda: not _namespace_exists(kube, namespace), _GONE_S, f"namespace {namespace} to be gone")
 
 
+def wait_for_deleted_volumes(kube: Kube, namespace: str) -> None:
+    """Wait until Kubernetes has deleted the volumes of a deleted namespace."""
+
+    def has_volumes() -> bool:
+        claims = (volume.spec.claim_ref for volume in kube.core.list_persistent_volume().items)
+        return any(claim and claim.namespace == namespace for claim in claims)
+
+    wait_for(lambda: not has_volumes(), _GONE_S, f"the volumes of {namespace} to be deleted")
+
+
 def _kind_exists(kube: Kube, plural: str) -> bool:
     return f"{plural}.strandline.io" in kube.kubectl(
         "get", "customresourcedefinitions", "--output", "name", "--ignore-not-found"

@@ -31,6 +31,8 @@ MEASURES = {
     "tiering-read-back": "All of it read back from the beginning, most of it from the bucket",
     "restored": "A Cluster lost but for its bucket (24 MB): `strandline tier restore`",
     "bootstrap": "`kubectl apply` with `fromBucket` for 1 GB in 100 partitions, until every partition serves its records",
+    "namespace-lost": "production.yaml's namespace deleted under load: the most that a client lost",
+    "namespace-restored": "The same manifests applied again, until the Cluster is ready",
     "restored-ready": "The restored Cluster applied, until all brokers are ready",
     "etcd-running": "etcd restored under running brokers, until the store is current and all partitions are written",
     "etcd-stopped": "etcd restored and the brokers' nodes powered on, likewise",

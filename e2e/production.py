@@ -21,6 +21,8 @@ APPLICATION = ("python3", "/data/application.py")
 WORKING_S = 180.0
 ZONE = "topology.kubernetes.io/zone"
 SPARE_NODE = "node-4"
+# A `broker_config` for brokers before format version 10, which reject this setting.
+WITHOUT_TAILS = {"tiering_tail_interval_ms": None}
 
 
 def follow_guide(
@@ -34,22 +36,29 @@ def follow_guide(
     """Create the Cluster and the application's User, with the tests' bucket and smaller resource requests.
 
     With `keep_placement`, the Cluster needs three zones and a node for each broker, as the manifest does.
+    None in `broker_config` removes a setting of the manifest.
     """
     cluster, admin = yaml.safe_load_all((ROOT / "manifests/examples/production.yaml").read_text())
     location = {"bucket": bucket["bucket"], "endpointUrl": bucket["endpoint"], "prefix": uuid.uuid4().hex}
     cluster["spec"]["tiering"] |= location
-    cluster["spec"]["brokerConfig"] |= broker_config
+    settings = {**cluster["spec"]["brokerConfig"], **broker_config}
+    cluster["spec"]["brokerConfig"] = {name: value for name, value in settings.items() if value is not None}
     cluster["spec"]["pod"]["resources"]["requests"] = {"cpu": "300m", "memory": "256Mi"}
     if not keep_placement:
         del cluster["spec"]["pod"]["affinity"], cluster["spec"]["pod"]["topologySpreadConstraints"]
     (folder / "production.yaml").write_text(yaml.safe_dump_all([cluster, admin]))
-    keys = {"ACCESS_KEY": bucket["access_key"], "SECRET_KEY": bucket["secret_key"]}
-    documented.run(kube.environment, "bucket-secret", placeholders=keys)
-    documented.run(kube.environment, "production", folder)
+    apply_manifests(kube, bucket, folder)
     (user,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/guides/install.md").read_text(), re.DOTALL)
     kube.kubectl("create", "namespace", TENANT)
     kube.with_objects([yaml.safe_load(user)], "apply")
     wait_for(lambda: is_ready(kube.custom(TENANT, "users", "checkout")), WORKING_S, "the User")
+
+
+def apply_manifests(kube: Kube, bucket: dict[str, str], folder: Path) -> None:
+    """Create the namespace, the bucket's Secret and the objects of `folder/production.yaml`. Wait for the Cluster."""
+    keys = {"ACCESS_KEY": bucket["access_key"], "SECRET_KEY": bucket["secret_key"]}
+    documented.run(kube.environment, "bucket-secret", placeholders=keys)
+    documented.run(kube.environment, "production", folder)
 
 
 @contextlib.contextmanager

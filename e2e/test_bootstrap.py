@@ -95,12 +95,7 @@ class Manifests:
     def lose(self):
         """Delete the namespace with all volumes. The finalizers go first, so the operator flushes nothing."""
         installation.remove_namespace(self.kube, self.namespace)
-
-        def volumes():
-            claims = (one.spec.claim_ref for one in self.kube.core.list_persistent_volume().items)
-            return [claim for claim in claims if claim and claim.namespace == self.namespace]
-
-        wait_for(lambda: not volumes(), READY_S, "the volumes to be deleted")
+        installation.wait_for_deleted_volumes(self.kube, self.namespace)
 
     def client(self, kind, **settings):
         return kind(CLIENT | {"bootstrap.servers": self.servers} | settings)

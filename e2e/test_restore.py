@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +13,7 @@ from confluent_kafka import Consumer
 from confluent_kafka import TopicPartition as Place
 from tests.crash.kill_load import CLIENT
 
-from e2e.bucketed import PARTITIONS, TOPIC, Bucket, cluster, produce, read_all, secret, topic
+from e2e.bucketed import PARTITIONS, TOPIC, Bucket, Tier, cluster, produce, read_all, secret, topic
 from e2e.demo import Demo
 from e2e.environment import Environment
 from e2e.kube import Kube, wait_for
@@ -63,40 +59,6 @@ def _apply(kube: Kube, namespace: str, folder: Path, objects: list[dict[str, Any
     manifest = folder / "objects.yaml"
     manifest.write_text(yaml.safe_dump_all(objects))
     kube.kubectl("apply", "--namespace", namespace, "--filename", str(manifest))
-
-
-class Tier:
-    """`strandline tier` as an administrator runs it, with the kubeconfig and the bucket's credentials."""
-
-    def __init__(self, environment: Environment, bucket: Bucket, prefix: str) -> None:
-        self._options = (
-            "--bucket", f"s3://{bucket['bucket']}/{prefix}",
-            "--endpoint-url", bucket["host_endpoint"],
-            "--region", "us-east-1",
-        )  # fmt: skip
-        self._environment = {
-            **os.environ,
-            "KUBECONFIG": str(environment.kubeconfig),
-            "AWS_ACCESS_KEY_ID": bucket["access_key"],
-            "AWS_SECRET_ACCESS_KEY": bucket["secret_key"],
-        }
-
-    def __call__(self, command: str, *arguments: str) -> dict[str, Any]:
-        """Run the command and return its parsed JSON output."""
-        program = str(Path(sys.executable).with_name("strandline"))
-        done = subprocess.run(
-            [program, "tier", command, *self._options, *arguments, "--json"],
-            env=self._environment,
-            capture_output=True,
-            text=True,
-            timeout=600,
-            check=False,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        found: dict[str, Any] = json.loads(
-            done.stdout.splitlines()[-1] if command == "verify" else done.stdout
-        )
-        return found
 
 
 def test_a_cluster_comes_back_from_its_bucket(

@@ -94,13 +94,13 @@ public class Workload {
 
     private static void commit(KafkaConsumer<String, String> consumer) {
         long nextCommitMs = 0;
-        for (long number = 0; ; number++) {
+        while (true) {
             var records = consumer.poll(Duration.ofSeconds(1));
             if (records.isEmpty() || System.currentTimeMillis() < nextCommitMs) {
                 continue;
             }
-            var value = newValue(0, number);
             try {
+                var value = newValue(0, consumer.assignment().stream().mapToLong(consumer::position).sum());
                 consumer.commitSync();
                 report("commits", "ok 0 " + value);
             } catch (KafkaException error) {

@@ -10,6 +10,7 @@ add TOPIC              creates a topic, and returns the name of the error, if an
 remove TOPIC           deletes a topic, and returns the name of the error, if any
 steady RUN TOPIC...    writes to the topics forever, and prints `TOPIC VALUE` for each acknowledged record
 values TOPIC...        returns all values of each topic
+offsets GROUP TOPIC    returns the offsets that a group has committed in a topic
 reconnect              connects to every broker again and again until the file /data/stop exists
 """
 
@@ -159,6 +160,15 @@ def values(*topics: str) -> dict[str, list[str]]:
     return stored
 
 
+def offsets(group: str, topic: str) -> list[int]:
+    """Leave out the partitions without a committed offset."""
+    with closing(Consumer(SETTINGS | {"group.id": group})) as consumer:
+        partitions = consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions
+        committed = consumer.committed([TopicPartition(topic, number) for number in partitions], TIMEOUT_S)
+    assert not any(partition.error for partition in committed), committed
+    return [partition.offset for partition in committed if partition.offset >= 0]
+
+
 def reconnect() -> dict[str, Any]:
     """Return the errors, and the number of handshakes by host and serial number."""
     context = ssl.create_default_context(cadata=SETTINGS["ssl.ca.pem"])
@@ -195,6 +205,7 @@ if __name__ == "__main__":
         remove,
         steady,
         values,
+        offsets,
         reconnect,
     )
     commands = {function.__name__: function for function in functions}

@@ -13,6 +13,8 @@ Each outcome is one line. All values differ, and end with the time at which the 
 
     UNIX_MS CLIENT ok PARTITION LIBRARY-PARTITION-NUMBER-UNIX_MS
     UNIX_MS CLIENT failed ERROR
+
+NUMBER counts the rounds. For a commit, it is the sum of the group's offsets in all partitions.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from application import SETTINGS
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 INTERVAL_S = 0.2
 COMMIT_INTERVAL_S = 1.0
@@ -104,21 +106,33 @@ def consume(consumer: Consumer) -> None:
             report_message("consumer", message.error(), message)
 
 
-def commit(consumer: Consumer) -> None:
+def commit(consumer: Consumer, topic: str) -> None:
+    positions: dict[int, int] = {}
+    advanced: set[int] = set()
     next_commit = time.monotonic()
-    for number in itertools.count():
+    while True:
         message = consumer.poll()
         if message.error() is not None:
             report("commits", f"failed {message.error()}")
-        elif time.monotonic() >= next_commit:
-            value = new_value(0, number)
-            try:
-                (result,) = consumer.commit(message, asynchronous=False)
-            except KafkaException as error:
-                report("commits", f"failed {error}")
-            else:
-                report("commits", f"failed {result.error}" if result.error else f"ok 0 {value}")
+            continue
+        positions[message.partition()] = message.offset() + 1
+        advanced.add(message.partition())
+        if time.monotonic() >= next_commit:
+            value = new_value(0, sum(positions.values()))
+            error = commit_offsets(consumer, [TopicPartition(topic, n, positions[n]) for n in advanced])
+            report("commits", f"failed {error}" if error else f"ok 0 {value}")
+            if not error:
+                advanced.clear()
             next_commit = time.monotonic() + COMMIT_INTERVAL_S
+
+
+def commit_offsets(consumer: Consumer, offsets: list[TopicPartition]) -> KafkaError | KafkaException | None:
+    """Return the first error, if any."""
+    try:
+        results = consumer.commit(offsets=offsets, asynchronous=False)
+    except KafkaException as error:
+        return error
+    return next((result.error for result in results if result.error), None)
 
 
 def start(role: str, client: Callable[[], None]) -> None:
@@ -147,7 +161,7 @@ def main(
         "producer": lambda: produce(topic, rounds()),
         "transactions": lambda: transact(transactional_topic, rounds(), int(pause_ms) / 1000),
         "consumer": lambda: consume(subscribe(topic, rack)),
-        "commits": lambda: commit(subscribe(transactional_topic, rack="")),
+        "commits": lambda: commit(subscribe(transactional_topic, rack=""), transactional_topic),
     }
     for role in roles:
         start(role, clients[role])

@@ -11,13 +11,14 @@ import json
 import shlex
 import shutil
 from collections import Counter, defaultdict
+from collections.abc import KeysView
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from e2e.environment import ROOT
-from e2e.installation import in_client
+from e2e.installation import CLIENT_POD, in_client
 from e2e.java import JAVA, build_program
 from e2e.kube import Kube, is_ready, wait_for
 from e2e.production import APPLICATION, CLUSTER, HOME, TENANT, WORKING_S, start_application
@@ -53,6 +54,19 @@ class Pause(NamedTuple):
     began: float
 
 
+class Value(NamedTuple):
+    """The fields of a record's value, or of a reported commit."""
+
+    library: str
+    partition: int
+    number: int  # of the round; for a commit, the sum of the group's offsets
+
+    @classmethod
+    def parse(cls, text: str) -> Value:
+        library, partition, number, _unix_ms = text.split("-")
+        return cls(library, int(partition), int(number))
+
+
 class ClientError(NamedTuple):
     """An error that reached an application."""
 
@@ -65,8 +79,12 @@ class Client:
     """The records that one client has written or read."""
 
     partition_count: int
-    values: set[str] = field(default_factory=set)
+    times_by_value: dict[str, float] = field(default_factory=dict)
     times_by_partition: dict[int, list[float]] = field(default_factory=lambda: defaultdict(list))
+
+    @property
+    def values(self) -> KeysView[str]:
+        return self.times_by_value.keys()
 
     def has_succeeded(self, since: float) -> bool:
         """Return whether the client has had a success in every partition."""
@@ -128,6 +146,11 @@ class Applications:
         self._kube.with_objects(topics, "create", "--namespace", TENANT)
         wait_for(lambda: all(map(is_ready, self._kube.customs(TENANT, "topics"))), WORKING_S, "the Topics")
 
+    def stop(self) -> None:
+        """Read the last outcomes, and delete the pod."""
+        self.refresh()
+        self._kube.kubectl("delete", "pod", CLIENT_POD, "--namespace", TENANT)
+
     def refresh(self) -> None:
         """Read the new outcomes."""
         text = in_client(self._kube, TENANT, "tail", f"--bytes=+{self._read_bytes + 1}", _OUTCOMES)
@@ -139,7 +162,7 @@ class Applications:
             if outcome == "ok":
                 partition, value = detail.split()
                 self.clients[name].times_by_partition[int(partition)].append(at)
-                self.clients[name].values.add(value)
+                self.clients[name].times_by_value[value] = at
             else:
                 self.errors.append(ClientError(at, f"{name} failed {detail}"))
 
