@@ -15,7 +15,7 @@ from e2e.kube import Kube
 from e2e.live.cluster import LiveCluster, own_installation, running
 from e2e.live.maintenance import roll
 from e2e.names import SYSTEM
-from e2e.production import CLUSTER, HOME
+from e2e.production import CLUSTER, HOME, WITHOUT_TAILS
 
 pytestmark = pytest.mark.e2e
 
@@ -29,7 +29,7 @@ def live(
 ) -> Iterator[LiveCluster]:
     with own_installation(kube):
         installation.install_image(kube, previous_release.image, previous_release.chart)
-        with running(kube, bucket, tmp_path_factory.mktemp("upgrade")) as cluster:
+        with running(kube, bucket, tmp_path_factory.mktemp("upgrade"), WITHOUT_TAILS) as cluster:
             yield cluster
 
 

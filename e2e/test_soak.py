@@ -35,6 +35,8 @@ WORKLOAD = Workload(
 )
 # A merge needs 17 objects of a partition, and each restore point adds one.
 POINTS_UNTIL_MERGE = 20
+# The writer announces a tail once a minute, and a new point may take the place of one announcement.
+MAX_WAIT_FOR_TAIL_S = 150
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,3 +101,8 @@ def test_restore_points_and_merges_took_place(soak: Soak) -> None:
     assert sum(at >= recording.began for at in recording.point_times()) >= due_count - 1
     if due_count >= POINTS_UNTIL_MERGE:
         assert any(sample.value for sample in recording.samples["strandline_tier_merges_total"])
+
+
+def test_tails_were_taken_throughout(soak: Soak) -> None:
+    assert soak.recording.longest_wait_for_tail_s() < MAX_WAIT_FOR_TAIL_S
+    assert any(sample.labels["kind"] == ".tail" for sample in soak.recording.samples["bucket_objects"])

@@ -12,7 +12,6 @@ import shutil
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +28,8 @@ from e2e.live.timeline import Timeline, time_of_day, watching
 from e2e.names import SYSTEM
 from e2e.production import CLUSTER, HOME, SPARE_NODE, TENANT, WORKING_S, ZONE, follow_guide, spare_node
 from e2e.prometheus import Prometheus, monitoring
+from strandline_cluster.bucket.restore_points import points_of
+from strandline_cluster.model import ClusterState
 
 DNS_TTL_S = 30
 POINT_INTERVAL_S = 20
@@ -123,9 +124,11 @@ class LiveCluster:
         """Wait for a new restore point that covers every partition."""
 
         def has_point() -> bool:
-            point = self.cluster.cluster()["status"].get("restorePoint", {})
-            is_new = "time" in point and datetime.fromisoformat(point["time"]).timestamp() > since
-            return is_new and not point.get("uncoveredCount")
+            # The time in the Cluster's status can be that of a tail.
+            state = self.kube.custom(HOME, "clusterstates", CLUSTER)
+            point = points_of(ClusterState.from_object(state) if state else None)
+            is_shown = "time" in self.cluster.cluster()["status"].get("restorePoint", {})
+            return is_shown and point.taken_at_ms > since * 1000 and not point.uncovered_count
 
         wait_for(has_point, 6 * POINT_INTERVAL_S, "a complete restore point", interval_s=1.0)
 

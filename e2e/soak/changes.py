@@ -1,4 +1,4 @@
-"""Notes every Event and restore point, and every change of a container or of the Cluster's and Topics' conditions."""
+"""Notes every Event, restore point and announced tail, and every change of a container or of a resource's conditions."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from e2e.kube import GROUP, VERSION, Kube
 from e2e.live.timeline import watching
 from e2e.production import HOME, TENANT
 from e2e.soak.recording import Kind, Recorder
+from strandline_cluster.bucket.restore_points import PointState, points_of
+from strandline_cluster.model import ClusterState
 
 _RENEWAL_S = 30
 
@@ -23,7 +25,8 @@ def recording_changes(kube: Kube, recorder: Recorder) -> Iterator[None]:
     watch = partial(watching, renewal_s=_RENEWAL_S, stop=threading.Event())
     custom = (kube.custom_objects.list_namespaced_custom_object, GROUP, VERSION)
     with (
-        watch(changes.note_cluster, *custom, HOME, "clusters"),
+        watch(changes.note_status, *custom, HOME, "clusters"),
+        watch(changes.note_points, *custom, HOME, "clusterstates"),
         watch(changes.note_status, *custom, TENANT, "topics"),
         watch(changes.note_event, kube.core.list_event_for_all_namespaces),
         watch(changes.note_pod, kube.core.list_pod_for_all_namespaces),
@@ -40,14 +43,19 @@ class Changes:
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder
         self._lines_by_uid: dict[str, set[str]] = {}
-        self._point_time = ""
+        self._points = PointState()
 
-    def note_cluster(self, cluster: dict[str, Any]) -> None:
-        self.note_status(cluster)
-        point = cluster.get("status", {}).get("restorePoint", {})
-        if "time" in point and point["time"] != self._point_time:
-            self._point_time = point["time"]
-            self._recorder.note(Kind.POINT, str(point), at=datetime.fromisoformat(point["time"]).timestamp())
+    def note_points(self, cluster_state: dict[str, Any]) -> None:
+        """Read the writer's announcement, because the Cluster's status does not tell a point from a tail."""
+        before, self._points = self._points, points_of(ClusterState.from_object(cluster_state))
+        points = self._points
+        if points.taken_at_ms > before.taken_at_ms:
+            text = f"{points.uncovered_count} uncovered partitions"
+            self._recorder.note(Kind.POINT, text, at=points.taken_at_ms / 1000)
+        if points.tail_at_ms > before.tail_at_ms:
+            self._recorder.note(Kind.TAIL, "announced", at=points.tail_at_ms / 1000)
+        if points.tail_problem and points.tail_problem != before.tail_problem:
+            self._recorder.note(Kind.STATUS, f"tails: {points.tail_problem}", is_problem=True)
 
     def note_status(self, resource: dict[str, Any]) -> None:
         name, status = resource["metadata"]["name"], resource.get("status", {})

@@ -17,6 +17,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,6 +47,7 @@ class Kind(StrEnum):
     END = "end"
     GAP = "gap"
     POINT = "point"
+    TAIL = "tail"
     STATUS = "status"
     EVENT = "event"
     POD = "pod"
@@ -126,6 +128,13 @@ class Recording:
 
     def point_times(self) -> list[float]:
         return [note.at for note in self.notes if note.kind == Kind.POINT]
+
+    def longest_wait_for_tail_s(self) -> float:
+        """Return the longest time after the warm-up in which no announced tail was taken."""
+        times = [
+            note.at for note in self.notes if note.kind == Kind.TAIL and self.began < note.at < self.ended
+        ]
+        return max(later - earlier for earlier, later in pairwise([self.began, *times, self.ended]))
 
     def read_operations(self) -> dict[str, list[Operation]]:
         """Return the operations after the warm-up, by client."""
