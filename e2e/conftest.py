@@ -9,19 +9,19 @@ from __future__ import annotations
 import os
 import time
 import warnings
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from e2e import installation, operators
-from e2e.environment import Release
+from e2e import installation, operators, shards
+from e2e.environment import Environment, MissingError, Release
 from e2e.names import SYSTEM
 
 if TYPE_CHECKING:
     from e2e.demo import Demo
-    from e2e.environment import Environment, Hooks
+    from e2e.environment import Hooks
     from e2e.kube import Kube
     from e2e.measured import Measured
 
@@ -37,17 +37,27 @@ _WITH_OWN_INSTALLATION = (
     "test_soak.py",
     "test_upgrade.py",
 )
-collect_ignore = [] if os.environ.get("E2E_SOAK_MINUTES") else ["test_soak.py"]
+# The clients of this module wait ten minutes for a token to expire. Modules that disturb no other Cluster run meanwhile.
+_WAITING_FOR_TOKEN = "test_service_accounts.py"
+_DURING_TOKEN_WAIT = ("test_mirror.py", "test_passwords.py", "test_tenants.py")
+_STARTED = time.monotonic()
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "e2e: needs a Kubernetes cluster with nodes, and images (docs/testing.md)"
     )
+    config.addinivalue_line("markers", "after_token_wait: runs last, so that other tests fill the wait")
+    try:
+        shards.selected_modules(os.environ)
+    except shards.ShardError as error:
+        raise pytest.UsageError(str(error)) from None
 
 
-def pytest_ignore_collect(config: pytest.Config) -> bool | None:
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     if "e2e" not in str(config.getoption("-m")):
+        return True
+    if collection_path.match("test_*.py") and collection_path.stem not in shards.selected_modules(os.environ):
         return True
     with warnings.catch_warnings():  # kafka-python warns when it is imported
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -56,7 +66,34 @@ def pytest_ignore_collect(config: pytest.Config) -> bool | None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items.sort(key=lambda item: item.path.name not in _WITH_OWN_INSTALLATION)
+    items.sort(key=_stage)
+
+
+def _stage(item: pytest.Item) -> int:
+    """Return a test's place in the run. Within a stage, the tests keep their order."""
+    if item.path.name in _WITH_OWN_INSTALLATION:
+        return 0
+    if item.path.name == _WAITING_FOR_TOKEN:
+        return 4 if item.get_closest_marker("after_token_wait") else 2
+    return 3 if item.path.name in _DURING_TOKEN_WAIT else 1
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """In a shard, turn a skip into a failure, unless the test needs the lab and this cluster is another one."""
+    report = yield
+    if not os.environ.get("E2E_SHARD") or not report.skipped or not isinstance(report.longrepr, tuple):
+        return report
+    path, line, reason = report.longrepr
+    feature = shards.needed_lab_feature(item.path.stem, item.originalname)
+    if feature is not None and not Environment.read(os.environ).is_lab:
+        report.longrepr = (path, line, f"only the lab has {feature}")
+    else:
+        report.outcome = "failed"
+        report.longrepr = (
+            f"{reason}\nA shard must run all its tests. Provide what is missing, or unset E2E_SHARD."
+        )
+    return report
 
 
 _measured: list[Measured] = []
@@ -67,12 +104,16 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         terminalreporter.section("measured")
         for line in _measured[0].noted:
             terminalreporter.write_line(line)
+    shard, minutes = os.environ.get("E2E_SHARD"), (time.monotonic() - _STARTED) / 60
+    if shard and minutes > shards.BUDGET_MINUTES and not os.environ.get("E2E_SOAK_MINUTES"):
+        terminalreporter.write_line(
+            f"{shard} took {minutes:.0f} minutes instead of {shards.BUDGET_MINUTES}; divide it in e2e/shards.py",
+            yellow=True,
+        )
 
 
 @pytest.fixture(scope="session")
 def environment() -> Environment:
-    from e2e.environment import Environment, MissingError
-
     try:
         return Environment.read(os.environ)
     except MissingError as error:
@@ -149,7 +190,7 @@ def previous_release() -> Release:
     """The version from which upgrades start."""
     image, chart = os.environ.get("E2E_PREVIOUS_IMAGE"), os.environ.get("E2E_PREVIOUS_CHART")
     if not image or not chart:
-        pytest.skip("E2E_PREVIOUS_IMAGE and E2E_PREVIOUS_CHART are not set; `make e2e-lab` sets them")
+        pytest.skip("E2E_PREVIOUS_IMAGE and E2E_PREVIOUS_CHART are not set; the make targets set them")
     return Release(image, Path(chart))
 
 

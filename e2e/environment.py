@@ -19,6 +19,7 @@ E2E_GIT_TREE, E2E_GIT_URL
 E2E_PORT_MAPPING      HOST_PORT:NODE_PORT, the start of a range of ports that 127.0.0.1 forwards to node ports; without
                       it, clients connect to the nodes' addresses
 E2E_RESULTS           the file in which measured seconds are kept (default .cache/e2e/measured.json)
+E2E_SHARD             the shard or the module to run; see `e2e.shards`
 E2E_KEEP              not empty: leave everything running at the end
 KUBECTL, HELM         programs, if they are not on the PATH
 """

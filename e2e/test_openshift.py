@@ -34,7 +34,7 @@ def openshift(kube: Kube) -> Iterator[None]:
     objects = list(yaml.safe_load_all(Path(__file__).with_name("openshift.yaml").read_text(encoding="utf-8")))
     served = kube.kubectl("api-resources", "--api-group=admissionregistration.k8s.io").split()
     if "mutatingadmissionpolicies" not in served:
-        pytest.skip("the API server has no MutatingAdmissionPolicy; `make e2e-lab` enables it")
+        pytest.skip("the API server has no MutatingAdmissionPolicy; the make targets enable it")
     for obj in objects[:2]:
         obj["apiVersion"] = served[
             served.index("mutatingadmissionpolicies") + 1

@@ -53,7 +53,8 @@ class Shop:
 
     def __init__(self, kube: Kube, bucket: Bucket, directory: Path) -> None:
         self.kube, self.demo, self._directory = kube, Demo(kube, NAMESPACE, CLUSTER), directory
-        self.host = self.demo.node_addresses()[0]
+        self._open_address = self._address(OPEN_PORT, slot=1)
+        self._password_address = self._address(PASSWORD_PORT, slot=2)
         # The tests share a Cluster, unless a failed test has left it in a recovery.
         if (
             kube.custom(NAMESPACE, "clusters", CLUSTER) is None
@@ -71,19 +72,22 @@ class Shop:
         self.cluster_id = self.demo.cluster()["status"]["clusterId"]
         self._earlier_incident = self._recovery().get("incident")
 
-    def _cluster(self, bucket: Bucket) -> dict[str, Any]:
-        def listener(name: str, port: int, node_port: int) -> dict[str, Any]:
-            address = {"advertisedHost": self.host, "advertisedPort": node_port, "nodePort": node_port}
-            return {"name": name, "port": port, "type": "NodePort", **address}
+    def _address(self, node_port: int, slot: int) -> dict[str, Any]:
+        """Return the fields of a listener whose address stays the same when its Services are created again."""
+        host = self.demo.node_addresses()[0]
+        fixed = {"advertisedHost": host, "advertisedPort": node_port, "nodePort": node_port}
+        return fixed | self.kube.environment.outside_listener(slot)
 
+    def _cluster(self, bucket: Bucket) -> dict[str, Any]:
         cluster = bucketed.cluster(self.kube.environment, CLUSTER, bucket, f"e2e-{time.time_ns()}")
         cluster["spec"] |= {
             "deletionPolicy": "Retain",
             "bootstrap": {"fromBucket": "IfPresent"},
             "authorization": {"type": "simple", "superUsers": ["ANONYMOUS"]},
             "listeners": [
-                listener("OUTSIDE", 9094, OPEN_PORT),
-                listener("USERS", 9095, PASSWORD_PORT) | {"authentication": {"type": "scram-sha-512"}},
+                self._open_address,
+                self._password_address
+                | {"name": "USERS", "port": 9095, "authentication": {"type": "scram-sha-512"}},
             ],
         }
         return cluster
@@ -108,7 +112,7 @@ class Shop:
 
     def _may_write(self, name: str) -> bool:
         settings = {
-            "bootstrap.servers": f"{self.host}:{PASSWORD_PORT}",
+            "bootstrap.servers": "{advertisedHost}:{advertisedPort}".format_map(self._password_address),
             "security.protocol": "SASL_PLAINTEXT",
             "sasl.mechanism": "SCRAM-SHA-512",
             "sasl.username": name,
@@ -225,11 +229,16 @@ def cleaned_up(operator: Kube) -> Iterator[Kube]:
 
 @pytest.fixture
 def shop(cleaned_up: Kube, bucket: Bucket, tmp_path: Path) -> Shop:
-    if cleaned_up.environment.port_mapping is not None:
-        pytest.skip("this needs access to etcd and to the nodes' addresses")
     return Shop(cleaned_up, bucket, tmp_path)
 
 
+@pytest.fixture
+def etcd_snapshots(kube: Kube) -> None:
+    if not kube.environment.is_lab:
+        pytest.skip("only the lab can restore etcd: `make e2e-lab`")
+
+
+@pytest.mark.usefixtures("etcd_snapshots")
 @pytest.mark.parametrize("case", ["running", "stopped", "no-bump"])
 def test_etcd_is_restored(shop: Shop, hooks: Hooks, measured: Measured, tmp_path: Path, case: str) -> None:
     with drill_of(shop, measured, f"etcd-{case}") as drill:

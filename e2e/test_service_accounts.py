@@ -3,6 +3,7 @@
 Four client libraries run the same workload (`client/round_trip.py`). They start before their Users exist, keep working
 while Kubernetes renews their tokens, lose a permission, and must have read everything in the end. The tests share the
 clients and run in this order. The renewal takes ten minutes, the shortest token lifetime that Kubernetes allows.
+Other modules run during that time, so the clients outlive this module.
 """
 
 from __future__ import annotations
@@ -254,6 +255,7 @@ class Site:
     folder: Path
     clients: dict[str, Client]
     missing: dict[str, str]
+    first_token_times: dict[str, tuple[int, int]] = field(default_factory=dict)
 
     def client(self, name: str) -> Client:
         if name in self.missing:
@@ -281,7 +283,7 @@ class Site:
         self.apply([_ours("User", name, spec)])
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def site(operator: Kube, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     folder = tmp_path_factory.mktemp("programs")
     remove_namespace(operator, NAMESPACE)
@@ -304,6 +306,7 @@ def site(operator: Kube, tmp_path_factory: pytest.TempPathFactory) -> Iterator[S
         with pack(folder / name).open("rb") as content:
             client.run("tar", "--extract", "--no-same-owner", "--directory", "/data", stdin=content)
         client.start()
+        made.first_token_times[name] = client.token_times()
     yield made
     for client in made.clients.values():
         client.end()
@@ -334,9 +337,10 @@ def test_a_client_works_as_soon_as_its_user_exists(site: Site, name: str) -> Non
     wait_for(lambda: is_ready(site.kube.custom(NAMESPACE, "users", name)), WORKING_S, f"User {name}")
 
 
+@pytest.mark.after_token_wait
 def test_clients_keep_working_when_tokens_are_renewed(site: Site) -> None:
     """The first tokens expire, and so does every session that was authenticated with one of them."""
-    first = {name: client.token_times() for name, client in site.clients.items()}
+    first = site.first_token_times
     over = max(ends for _, ends in first.values())
     time.sleep(max(0.0, over + 45 - time.time()))  # brokers allow clocks to differ by 30 s
     since = time.monotonic()
@@ -350,6 +354,7 @@ def test_clients_keep_working_when_tokens_are_renewed(site: Site) -> None:
         )
 
 
+@pytest.mark.after_token_wait
 @every_client
 def test_a_revoked_permission_ends_within_seconds(site: Site, name: str) -> None:
     client = site.client(name)
@@ -367,6 +372,7 @@ def test_a_revoked_permission_ends_within_seconds(site: Site, name: str) -> None
     assert seconds < REFUSED_S
 
 
+@pytest.mark.after_token_wait
 @every_client
 def test_everything_that_was_acknowledged_was_read(site: Site, name: str) -> None:
     client = site.client(name)

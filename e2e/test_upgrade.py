@@ -38,7 +38,7 @@ def previous(kube: Kube, previous_release: Release, tmp_path: Path) -> Iterator[
     installation.reset(kube)
     installation.install_image(kube, previous_release.image, previous_release.chart)
     kube.kubectl("create", "namespace", NAMESPACE)
-    listeners = [{"name": "PLAIN", "port": 9092}, {"name": "OUTSIDE", "port": 9094, "type": "NodePort"}]
+    listeners = [{"name": "PLAIN", "port": 9092}, kube.environment.outside_listener()]
     _apply(kube, tmp_path, "Cluster", {"name": "demo"}, {"replicas": 3, "listeners": listeners})
     demo = Demo(kube, NAMESPACE)
     demo.wait_until_ready()

@@ -17,14 +17,18 @@ jobs:
     timeout-minutes: 5
     outputs:
       commands: ${{ steps.list.outputs.commands }}
+      shards: ${{ steps.list.outputs.shards }}
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - id: list
         run: |
-          commands=$(sed -n 's/^\(make [^|]*[^ |]\) *|.*/\1/p' .ci/nightly | jq --raw-input . | jq --slurp --compact-output .)
-          echo "commands=$commands" >> "$GITHUB_OUTPUT"
+          lines=$(sed -n 's/^\(make [^|]*[^ |]\) *|.*/\1/p' .ci/nightly)
+          as_json() { jq --raw-input . | jq --slurp --compact-output .; }
+          commands=$(grep -v e2e-kind <<< "$lines" | as_json)
+          shards=$(grep e2e-kind <<< "$lines" | as_json)
+          printf '%s\n' "commands=$commands" "shards=$shards" >> "$GITHUB_OUTPUT"
 
   run:
     name: ${{ matrix.command }}
@@ -65,3 +69,49 @@ jobs:
             *nemesis* | *small-volume* | *power-cuts* | *upgrade-journal*) sudo env "PATH=$PATH" bash -c "$COMMAND" ;;
             *) bash -c "$COMMAND" ;;
           esac
+
+  images:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # one image has the previous version
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make setup
+      - run: .venv/bin/python -m e2e.kind images --archive "$RUNNER_TEMP/images.tar"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: e2e-images
+          path: ${{ runner.temp }}/images.tar
+          retention-days: 3
+
+  kind:
+    name: ${{ matrix.command }}
+    needs: [list, images]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        command: ${{ fromJSON(needs.list.outputs.shards) }}
+    env:
+      COMMAND: ${{ matrix.command }}
+      E2E_SKIP_IMAGES: "1"
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the upgrade installs the previous version's chart
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+        with:
+          python: "3.13"
+      - uses: actions/download-artifact@v7
+        with:
+          name: e2e-images
+          path: ${{ runner.temp }}
+      - run: docker load --input "$RUNNER_TEMP/images.tar" && rm "$RUNNER_TEMP/images.tar"
+      - run: bash -c "$COMMAND"

@@ -1,5 +1,6 @@
 """The commands behind `make kind`, `make kind-down` and `make e2e-kind`.
 
+`images` saves the images of the tests, so that several machines can share one build.
 `check` and `down` run before the virtual environment exists, so they import only the standard library.
 """
 
@@ -18,8 +19,9 @@ MAX_BROKERS = 5
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m e2e.kind", allow_abbrev=False)
-    parser.add_argument("command", choices=("check", "up", "down", "test"))
+    parser.add_argument("command", choices=("check", "up", "down", "test", "images"))
     parser.add_argument("--port", type=int, help="first Kafka port on the host")
+    parser.add_argument("--archive", default="images.tar", help="the file that `images` writes")
     options, pytest_arguments = parser.parse_known_args()
     if pytest_arguments and options.command != "test":
         parser.error(f"unrecognized arguments: {' '.join(pytest_arguments)}")
@@ -27,6 +29,12 @@ def main() -> int:
     if options.command == "down":
         require_tools("docker", "kind")
         cluster.delete()
+        return 0
+    if options.command == "images":
+        from e2e.kind.suite import save_images
+
+        require_tools("docker")
+        save_images(options.archive)
         return 0
     require_tools("docker", "kind", "kubectl", "helm")
     if options.command == "test":

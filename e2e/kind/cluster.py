@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -74,15 +75,15 @@ class KindCluster:
             )
         return ports
 
-    def start(self, ports: HostPorts, workers: int = 0) -> None:
-        """Create the cluster or start its stopped nodes, and write its kubeconfig file."""
+    def start(self, ports: HostPorts, workers: int = 0, settings: Mapping[str, Any] = {}) -> None:
+        """Create the cluster or start its stopped nodes, and write its kubeconfig file. `settings` extend kind's."""
         self.kubeconfig.parent.mkdir(parents=True, exist_ok=True)
         if nodes := self._nodes():
             announce(f"Using the existing kind cluster {self.name}")
             run("docker", "start", *nodes)
         else:
             announce(f"Creating the kind cluster {self.name}")
-            config = json.dumps(kind_config(ports, workers))
+            config = json.dumps({**kind_config(ports, workers), **settings})
             self._run("kind", "create", "cluster", "--name", self.name, "--config", "-", stdin=config)
         deadline = time.monotonic() + _API_TIMEOUT_S
         while True:
@@ -99,9 +100,13 @@ class KindCluster:
             else:
                 return
 
+    def built_name(self, repository: str) -> str:
+        """Return Docker's name for an image of `build_image`."""
+        return f"{repository}:kind-{self.name}"
+
     def build_image(self, repository: str, context: str, *options: str) -> None:
         announce(f"Building the image {repository}")
-        run("docker", "build", "--tag", self._built_name(repository), *options, context, show=True)
+        run("docker", "build", "--tag", self.built_name(repository), *options, context, show=True)
 
     def load_built_image(self, repository: str) -> str:
         """Load an image of `build_image` into the nodes, and return its name there.
@@ -109,7 +114,7 @@ class KindCluster:
         The tag is a hash of the content, so pods restart exactly when the image has changed. The image id cannot be the
         tag, because it can include the time of the build.
         """
-        built = self._built_name(repository)
+        built = self.built_name(repository)
         content = run("docker", "image", "inspect", "--format", "{{json .RootFS}}{{json .Config}}", built)
         image = f"docker.io/library/{repository}:kind-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
         list_images = ("ctr", "--namespace", "k8s.io", "images", "list", "--quiet")
@@ -136,15 +141,12 @@ class KindCluster:
             self.kubeconfig.parent.mkdir(parents=True, exist_ok=True)
             self._run("kind", "delete", "cluster", "--name", self.name)
         self.kubeconfig.unlink(missing_ok=True)
-        for image in map(self._built_name, ("strandline", "strandline-client")):
+        for image in map(self.built_name, ("strandline", "strandline-client", "strandline-previous")):
             if has_image(image):
                 run("docker", "rmi", image)
 
     def _run(self, program: str, *arguments: str, stdin: str = "") -> str:
         return run(program, *arguments, stdin=stdin, variables={"KUBECONFIG": str(self.kubeconfig)})
-
-    def _built_name(self, repository: str) -> str:
-        return f"{repository}:kind-{self.name}"
 
     def _delete_command(self) -> str:
         return "make kind-down" if self.name == QUICKSTART else f"kind delete cluster --name {self.name}"
