@@ -11,6 +11,7 @@ from tests.model.catalog import FOUND, name_of
 from tests.model.checker import System, explore
 from tests.model.mutant import Mutant
 from tests.model.settings import Switches
+from tests.model.tails import catalog as tails
 from tests.model.tiering_settings import Switches as TieringSwitches
 from tests.model.tiering_world import World as TieringWorld
 from tests.model.traces import as_text, search, trace_file
@@ -33,6 +34,11 @@ def small_points(number: int) -> System:
     return points.World(points.WORLDS[number], points.Switches())
 
 
+def small_tails(number: int) -> System:
+    _, make = tails.WORLDS[number]
+    return make()
+
+
 def small_leaving(_: int) -> System:
     return leaving.World(leaving.Switches())
 
@@ -45,6 +51,7 @@ SMALL = [
     (small_leaving, 0),
     (small_replacing, 0),
     (small_points, 0),
+    *((small_tails, number) for number in range(len(tails.WORLDS))),
     *((small_transactions, number) for number in range(4)),
     *((small_replication, number) for number in range(len(configurations.SMALL))),
     *((small_tiering, number) for number in range(len(tiering_configurations.SMALL))),

@@ -6,12 +6,14 @@ from tests.model import leaving, points, replacing, tiering_mutants, transaction
 from tests.model.mutant import Mutant
 from tests.model.mutants import MUTANTS
 from tests.model.rollback import catalog as rollback
+from tests.model.tails import catalog as tails
 
 ALL: tuple[Mutant, ...] = (
     *MUTANTS,
     *tiering_mutants.MUTANTS,
     *replacing.MUTANTS,
     *points.MUTANTS,
+    *tails.MUTANTS,
     *leaving.MUTANTS,
     *transactions.MUTANTS,
     *rollback.MUTANTS,

@@ -28,6 +28,7 @@ from tests.model.mutant import Mutant
 from tests.model.mutants import MUTANTS
 from tests.model.rollback import catalog as rollback
 from tests.model.settings import Bounds, Switches
+from tests.model.tails import catalog as tails
 from tests.model.tiering_settings import Bounds as TieringBounds
 from tests.model.tiering_settings import Switches as TieringSwitches
 from tests.model.tiering_world import World as TieringWorld
@@ -201,7 +202,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--part",
-        choices=("replication", "tiering", "replacing", "points", "leaving", "transactions", "rollback"),
+        choices=(
+            "replication",
+            "tiering",
+            "replacing",
+            "points",
+            "tails",
+            "leaving",
+            "transactions",
+            "rollback",
+        ),
         help="leave out the others",
     )
     parser.add_argument("--only", choices=("worlds", "mutants"), help="leave out the other half")
@@ -213,6 +223,7 @@ def main() -> int:
         "tiering": (TIERING_HEADER, tiering_worlds(), tiering_mutants.MUTANTS),
         "replacing": (REPLACING_HEADER, replacing_worlds(), replacing.MUTANTS),
         "points": (POINTS_HEADER, points_worlds(), points.MUTANTS),
+        "tails": (rollback.HEADER, tails.WORLDS, tails.MUTANTS),
         "leaving": (LEAVING_HEADER, leaving_worlds(), leaving.MUTANTS),
         "transactions": (TRANSACTIONS_HEADER, transaction_worlds(), transactions.MUTANTS),
         "rollback": (rollback.HEADER, rollback.WORLDS, rollback.MUTANTS),

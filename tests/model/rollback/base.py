@@ -1,4 +1,4 @@
-"""What the worlds of rollbacks share. A state is a named tuple, and a mutant is the name of the rule that is off."""
+"""The base of the worlds of rollbacks and tails. A state is a named tuple, and a mutant is the name of a disabled rule."""
 
 from __future__ import annotations
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
+from types import ModuleType
 from typing import NamedTuple
 
+from tests.model.checker import System
 from tests.model.rollback import clones, contests, producer_ids, volume_stamp, write_back
 
 HEADER = "| model | bounds | states | depth | seconds |\n|---|---|---|---|---|"
@@ -24,9 +27,14 @@ def _describe(bounds: NamedTuple) -> str:
     return ", ".join(limits).replace("_", " ")
 
 
-WORLDS = [
-    (f"| {name} | {_describe(bounds)} |", partial(model.World, bounds))
-    for name, model in _MODELS.items()
-    for bounds in model.WORLDS
-]
+def worlds_of(models: Mapping[str, ModuleType]) -> list[tuple[str, Callable[[], System]]]:
+    """Return the table cells and the constructor of each world of these models."""
+    return [
+        (f"| {name} | {_describe(bounds)} |", partial(model.World, bounds))
+        for name, model in models.items()
+        for bounds in model.WORLDS
+    ]
+
+
+WORLDS = worlds_of(_MODELS)
 MUTANTS = tuple(mutant for model in _MODELS.values() for mutant in model.MUTANTS)
