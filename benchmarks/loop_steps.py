@@ -36,7 +36,7 @@ from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
 from strandline_broker.tiering.flush_duties import DutyTable
 from strandline_broker.tiering.points.attempt import Attempt
-from strandline_broker.tiering.points.messages import Request, Response
+from strandline_broker.tiering.points.messages import Request, Response, Step
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.bucket.flush import FlushPhase, FlushState, problems
 from strandline_cluster.model import (
@@ -184,11 +184,10 @@ async def _jobs(demo: in_process.Cluster, broker: Broker, port: int) -> dict[str
 
     async def restore_point() -> None:
         links: Any = _AgreeingLinks()
-        name = PointName(1, 1)
-        attempt = Attempt(
-            name, links, view, previous=name, known_topics={}, may_omit=None, yields_to_deletion=False
-        )
-        await attempt.run(60_000, is_paced=True)
+        prepare = Request(Step.PREPARE, PointName(1, 1), interval_ms=60_000, is_paced=True)
+        attempt = Attempt(prepare, links, view, known_topics={}, may_omit=None, yields_to_deletion=False)
+        await attempt.cut()
+        await attempt.collect()
 
     async def save_view() -> None:
         await asyncio.to_thread(view.capture())

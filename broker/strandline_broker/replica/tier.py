@@ -53,6 +53,7 @@ class PartitionTier:
 
     __slots__ = (
         "_deferred_log_start",
+        "_freezes",
         "_log",
         "_moved",
         "_probe",
@@ -91,6 +92,8 @@ class PartitionTier:
         """While leading: the requested log start offset, which takes effect once it is recorded in the bucket."""
         self.frozen_at: int | None = None
         """While leading and frozen: the offset from which the cleaner must not read. See `freeze`."""
+        self._freezes: dict[object, int] = {}
+        """While leading: the offset of each holder of a freeze. `frozen_at` is the lowest of them."""
         self._deferred_log_start = 0
         """While leading: the highest log start offset that was requested during a freeze."""
         self.lost_until = 0
@@ -162,6 +165,7 @@ class PartitionTier:
         self.segment_key = ""
         self.wanted_log_start = self._deferred_log_start = 0
         self.frozen_at = None
+        self._freezes.clear()
         self.lost_until = 0
         self.on_log_start_requested = None
         self.start = None
@@ -403,19 +407,26 @@ class PartitionTier:
             if self.on_log_start_requested is not None:
                 self.on_log_start_requested()
 
-    def freeze(self, last_stable_offset: int) -> None:
+    def freeze(self, holder: object, last_stable_offset: int) -> None:
         """Keep every record that a restore point may need, until `unfreeze` (docs/design/restore.md#restore-points).
 
         A restore point records a state of the topic to which it can later be restored. During the freeze, requests for
         a higher log start are deferred. The cleaner also ignores the records from `last_stable_offset` on, so that it
         does not remove a key's value in favor of a newer value that the restore point lacks.
-        """
-        self.frozen_at = last_stable_offset
 
-    def unfreeze(self) -> None:
-        """End a freeze, and request the deferred log start."""
-        self.frozen_at = None
-        self.request_log_start(self._deferred_log_start)
+        A tail needs the same, possibly at the same time, so each attempt is a separate `holder`.
+        """
+        self._freezes[holder] = last_stable_offset
+        self.frozen_at = min(self._freezes.values())
+
+    def unfreeze(self, holder: object) -> None:
+        """End a holder's freeze. After the last one, request the deferred log start."""
+        self._freezes.pop(holder, None)
+        if self._freezes:
+            self.frozen_at = min(self._freezes.values())
+        else:
+            self.frozen_at = None
+            self.request_log_start(self._deferred_log_start)
 
     def raise_log_start(self, offset: int) -> None:
         """Advance the log start offset of both tiers once it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""

@@ -963,7 +963,7 @@ class Broker:
         await self.replication.fetchers.close()
         await self.tasks.cancel()
         if bucket is not None:
-            bucket.points.participant.end_attempt()
+            bucket.points.participant.end_attempts()
         if self.cleaning is not None:
             await self.cleaning.stop()
         if self.tiering is not None:

@@ -47,6 +47,7 @@ from strandline_broker.tiering.gate import BucketGate
 from strandline_broker.tiering.merging.transfers import MergeTransfers
 from strandline_broker.tiering.pacing import BucketPacer, gap_within
 from strandline_broker.tiering.retention import NO_PAUSES, RetentionPauses, TieredRetention
+from strandline_broker.tiering.tails.age_limit import AgeLimit
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.tiering.yielding_store import YieldingStore
 from strandline_cluster.bucket.restore_points import points_of
@@ -246,6 +247,7 @@ class Tiering:
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
         may_merge: Callable[[], bool] = lambda: False,
         point_interval_ms: Callable[[], int] = lambda: 0,
+        age_limit: AgeLimit | None = None,
         problems: Problems | None = None,
     ) -> None:
         """Create the caches and the uploader. Raises IdentityError if the cluster id is not a UUID.
@@ -257,6 +259,8 @@ class Tiering:
         - `may_lose_records` returns whether a topic prefers the loss of unreadable records to being unavailable.
         - `may_merge` returns whether the cluster's format version permits merges of small objects.
         - `point_interval_ms` returns the interval between restore points, or 0 if the cluster takes none.
+
+        With `age_limit`, records that are in tails do not count as waiting for their upload.
         """
         try:
             self.cluster_id = UUID(cluster_id)
@@ -265,6 +269,7 @@ class Tiering:
         self._config = config
         self.pacer = BucketPacer()
         self._point_interval_ms = point_interval_ms
+        self._age_limit = age_limit
         # The logs that the current poll found near their upload deadlines, by deadline, with the seconds that remain.
         self._near_deadline: dict[int, dict[_ActiveSegment, float]] = defaultdict(dict)
         self.store = BucketGate(YieldingStore(store))
@@ -389,6 +394,7 @@ class Tiering:
             may_lose_records=partial(_allows_unclean_elections, view),
             may_merge=lambda: view.format_version >= FORMAT_9,
             point_interval_ms=lambda: points_of(view.state).interval_ms,
+            age_limit=AgeLimit(view, clock) if config.tiering_tail_span_ms else None,
             problems=problems,
         )
 
@@ -662,7 +668,7 @@ class Tiering:
         if not log.active.base_offset < offset < log.end_offset:
             offset = log.active.base_offset
         deadline_ms = self._upload_deadline_ms(log)
-        remaining_s = (deadline_ms - self._age_ms(log, offset)) / 1000
+        remaining_s = self._ms_until_deadline(archiver.partition, offset) / 1000
         lead_s = max_lead_s(deadline_ms / 1000, self._point_interval_ms() / 1000)
         if remaining_s < lead_s and not self.has_blocked_backlog(archiver):
             self._near_deadline[deadline_ms][_ActiveSegment(archiver, log.active.base_offset)] = remaining_s
@@ -694,6 +700,18 @@ class Tiering:
     def _age_ms(self, log: Log, offset: int) -> int:
         """Return the age of a record. A record of unknown age has already reached the deadline."""
         return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._upload_deadline_ms(log))
+
+    def _unprotected_age_ms(self, partition: Partition, age_ms: int) -> int:
+        """Return for how long a disaster would have lost a record of this age that no manifest lists."""
+        return age_ms if self._age_limit is None else self._age_limit.apply(partition, age_ms)
+
+    def _ms_until_deadline(self, partition: Partition, offset: int) -> int:
+        """Return the time until a record must be sealed. Tails extend the upload deadline, but not `segment.ms`."""
+        age_ms = self._age_ms(partition.log, offset)
+        return min(
+            self._config.tiering_max_unuploaded_age_ms - self._unprotected_age_ms(partition, age_ms),
+            partition.log.config.roll_ms - age_ms,
+        )
 
     def _queue_retention(self, archiver: Archiver) -> None:
         """Apply retention in the partition's turn if records have expired, or at once on a full volume."""
@@ -740,7 +758,7 @@ class Tiering:
         problem = state.problem or archiver.aligner.problem
         if state.phase is ArchiverPhase.STUCK:
             return _stuck_stats(archiver, partition, problem)
-        age_ms = self._age_ms(log, _first_offset_to_upload(archiver))
+        age_ms = self._unprotected_age_ms(partition, self._age_ms(log, _first_offset_to_upload(archiver)))
         if manifest is None:
             return TierStats(
                 state.phase.value,

@@ -20,7 +20,13 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_cluster.model import LABEL_CLUSTER, PARTITION_SET, PartitionSet
 from strandline_cluster.stores.patches import patch_partitions
-from strandline_tiered.formats.keys import TopicKeys, parse_key, parse_point_key, parse_record_key
+from strandline_tiered.formats.keys import (
+    TopicKeys,
+    parse_key,
+    parse_point_key,
+    parse_record_key,
+    parse_tail_key,
+)
 from strandline_tiered.formats.topic_manifest import FINAL
 from strandline_tiered.protocol.newest_objects import delete_all
 
@@ -55,7 +61,7 @@ async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: Cluste
 
 def _epoch_of(key: str) -> int:
     """Return the epoch in an object's key, or 0 if the key has none."""
-    # The key may belong to an object of a topic, to a cluster record or to a restore point. Each has its own format.
+    # The key may belong to an object of a topic, a cluster record, a restore point or a tail. Each has its own format.
     parsed = parse_key(key)
     if parsed is not None:
         return 0 if parsed.name == FINAL else parsed.name.leader_epoch
@@ -63,7 +69,7 @@ def _epoch_of(key: str) -> int:
     if record is not None:
         _, record_name = record
         return record_name.epoch
-    point = parse_point_key(key)
+    point = parse_point_key(key) or parse_tail_key(key)
     return point.epoch if point is not None else 0
 
 

@@ -10,7 +10,7 @@ from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.archiver import Archiver
-from strandline_broker.tiering.points import cuts, participant, writer
+from strandline_broker.tiering.points import cuts, frozen, participant, writer
 from strandline_broker.tiering.points.attempt import Attempt
 from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Step
@@ -46,9 +46,9 @@ def cut_before_offsets():
 
 
 def cut_at_high_watermark():
-    cut_of = cuts._cut_of
+    cut_of = frozen._cut_of
     return [
-        (cuts, "_cut_of", lambda partition: cut_of(partition)._replace(end_offset=partition.high_watermark))
+        (frozen, "_cut_of", lambda partition: cut_of(partition)._replace(end_offset=partition.high_watermark))
     ]
 
 

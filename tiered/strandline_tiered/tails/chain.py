@@ -55,11 +55,15 @@ class Chain(NamedTuple):
         return sum(head.size for head in self.heads)
 
 
-async def list_tails(store: ObjectStore, cluster_id: UUID) -> dict[str, int]:
-    """Return the size of every object of a tail by its key, also of abandoned tails. Raises Rejected, Unavailable."""
+async def list_tails(store: ObjectStore, cluster_id: UUID, above: PointName | None = None) -> dict[str, int]:
+    """Return the size of every object of a tail by its key, also of abandoned tails. Raises Rejected, Unavailable.
+
+    `above` leaves out the tails up to that name. A replica of a bucket may keep all tails that were ever stored.
+    """
+    after = above.tail_key(cluster_id) if above is not None else ""
     return {
         info.key: info.size
-        async for info in store.list(tails_prefix(cluster_id))
+        async for info in store.list(tails_prefix(cluster_id), after=after)
         if parse_tail_key(info.key) is not None
     }
 
@@ -71,14 +75,13 @@ def stored_names(sizes: Mapping[str, int]) -> list[PointName]:
 
 async def find_tails(store: ObjectStore, cluster_id: UUID, above: PointName) -> FoundTails:
     """Read the heads of the tails with higher names, and check their objects' sizes. Raises Rejected, Unavailable."""
-    sizes = await list_tails(store, cluster_id)
+    sizes = await list_tails(store, cluster_id, above)
     whole: dict[PointName, TailHead] = {}
     unusable: dict[PointName, str] = {}
 
     async def names() -> AsyncIterator[PointName]:
         for name in stored_names(sizes):
-            if name > above:
-                yield name
+            yield name
 
     async def examine(name: PointName) -> None:
         try:

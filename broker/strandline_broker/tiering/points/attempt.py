@@ -1,6 +1,7 @@
 """Runs one attempt to take a restore point, on the broker that coordinates the points (the *writer*).
 
-An `Attempt` assigns each partition to its leader, and sends the steps that `participant` describes to all leaders. It
+`BaseAttempt` has the steps that a point shares with a tail, and `Attempt` adds the rules of a point.
+An attempt assigns each partition to its leader, and sends the steps that `participant` describes to all leaders. It
 waits for every response before the next step. It also confirms that no leader was replaced meanwhile.
 
 A partition is *uncovered* if the point has no consistent state of it, for example because it is offline. The consequence
@@ -17,12 +18,14 @@ depends on the partition:
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.tiering.points.cuts import LEADER_CHANGED
+from strandline_broker.tiering.points.frozen import LEADER_CHANGED
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
 from strandline_cluster.bucket.flush import describe, is_opted_out
 from strandline_cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
@@ -32,12 +35,13 @@ from strandline_cluster.views.lazy_partitions import in_steps
 from strandline_tiered.formats.restore_point import OPTED_OUT, PartitionId, PointTopic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
     from uuid import UUID
 
     from strandline_broker.tiering.points.messages import Links
     from strandline_cluster.views.view import ClusterView
     from strandline_tiered.formats.keys import PointName
+    from strandline_tiered.formats.log_ends import LogEnd
 
     # By topic id and slice index.
     _Slices = dict[PartitionId, PartitionSet]
@@ -67,20 +71,7 @@ class _Role(NamedTuple):
     leader: int
     leader_epoch: int
     excluded: str
-    """Why points never cover the partition's topic (`FOLLOWING` or `OPTED_OUT`), or an empty string if they do."""
-
-
-def _roles(part: PartitionSet | None) -> dict[PartitionId, _Role]:
-    """Return the role of each partition in a slice. A missing slice has no partitions."""
-    if part is None:
-        return {}
-    excluded = FOLLOWING if is_following(part.config) else ""
-    if part.topic_name not in INTERNAL_TOPICS and is_opted_out(part.config):
-        excluded = OPTED_OUT
-    return {
-        (part.topic_id, index): _Role(state.leader, state.leader_epoch, excluded)
-        for index, state in enumerate(part.partitions, part.first_partition)
-    }
+    """Why the partition's topic is left out on purpose, or an empty string."""
 
 
 class _Assigned(Mapping[PartitionId, int]):
@@ -108,56 +99,87 @@ class _Assigned(Mapping[PartitionId, int]):
         return sum(map(len, self._topics.values()))
 
 
-class Attempt:
-    """One attempt to take a point. It reads the view when it is created, and can be run once.
+class BaseAttempt(ABC):
+    """One attempt. It reads the view when it is created. Call `cut` and then `collect`, each once.
 
-    After `run`, each broker in `brokers` has stored its part of the point in the bucket. The caller then stores the
-    point itself, with `topics` and with `uncovered`, which maps each uncovered partition to the reason.
+    Both raise AttemptError, after they have told the brokers to abandon the attempt. After `collect`, each broker in
+    `brokers` has stored its part in the bucket. The caller then stores the point or tail itself, with `topics`, `ends`
+    and `uncovered`, which maps each uncovered partition to the reason.
     """
 
     def __init__(
-        self,
-        name: PointName,
-        links: Links,
-        view: ClusterView,
-        *,
-        previous: PointName,
-        known_topics: Mapping[UUID, PointTopic],
-        may_omit: Collection[PartitionId] | None,
-        yields_to_deletion: bool,
-        on_uploading: Callable[[], None] = lambda: None,
+        self, name: PointName, links: Links, view: ClusterView, known_topics: Mapping[UUID, PointTopic]
     ) -> None:
-        """`previous` is the highest stored point.
-
-        `known_topics` must be in the point even if their PartitionSets have vanished (invariant 5).
-        `may_omit` are the partitions that may be uncovered, or None if any may.
-        With `yields_to_deletion`, `run` raises BlockedDeletionError if a broker reports a blocked DeleteRecords request.
-        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError to end the attempt.
-        """
-        self._name = name
-        self._previous = previous
+        """`known_topics` must be in the result even if their PartitionSets have vanished (invariant 5)."""
+        self.name = name
         self._links = links
         self._view = view
-        self._may_omit = may_omit
-        self._yields_to_deletion = yields_to_deletion
-        self._on_uploading = on_uploading
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
+        self._reported_ends: dict[PartitionId, LogEnd] = {}
         self._slices = self._capture_view()
         self.brokers: tuple[int, ...] = ()
 
-    async def run(self, interval_ms: int, *, is_paced: bool) -> None:
-        """Run all steps. Raises AttemptError, after it has told the brokers to abandon the attempt."""
-        try:
-            await self._prepare(interval_ms, is_paced=is_paced)
+    @abstractmethod
+    def _prepare_request(self, assigned: Mapping[PartitionId, int]) -> Request:
+        """Return the first step for a broker with these partitions. Raises AttemptError."""
+
+    @abstractmethod
+    def _check_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
+        """Raise AttemptError if one of these partitions must be covered."""
+
+    def _check_responses(self, responses: Mapping[int, Response]) -> None:  # noqa: B027 - a point needs no check
+        """Examine the responses to a step, by broker id, before their errors are raised. Raises AttemptError."""
+
+    @property
+    def ends(self) -> dict[PartitionId, LogEnd]:
+        """The ends of the covered partitions, if the brokers were asked for them."""
+        if not self.uncovered:
+            return self._reported_ends
+        return {key: end for key, end in self._reported_ends.items() if key not in self.uncovered}
+
+    async def cut(self) -> None:
+        """Run the steps from Prepare to Release."""
+        async with self._abandoning():
+            await self._prepare()
             for step in (Step.HOLD, Step.OFFSETS, Step.CUT, Step.RELEASE):
                 await self._send_step(step, self.brokers)
+
+    async def collect(self) -> None:
+        """Confirm the leaders, and have the brokers store their parts."""
+        async with self._abandoning():
             await self._verify()
             await self._collect()
+
+    @contextlib.asynccontextmanager
+    async def _abandoning(self) -> AsyncIterator[None]:
+        """Tell the brokers to abandon the attempt if the block raises AttemptError."""
+        try:
+            yield
         except AttemptError:
-            request = Request(Step.ABANDON, self._name)
-            await asyncio.gather(*(self._links.send(broker_id, request) for broker_id in self.brokers))
+            request = Request(Step.ABANDON, self.name)
+            responses = await asyncio.gather(
+                *(self._links.send(broker_id, request) for broker_id in self.brokers)
+            )
+            with contextlib.suppress(AttemptError):  # The first error is the cause.
+                self._check_responses(dict(zip(self.brokers, responses, strict=True)))
             raise
+
+    def _exclusion_of(self, part: PartitionSet) -> str:
+        """Return why a slice's topic is left out on purpose, or an empty string if it is not."""
+        if part.topic_name not in INTERNAL_TOPICS and is_opted_out(part.config):
+            return OPTED_OUT
+        return FOLLOWING if is_following(part.config) else ""
+
+    def _roles(self, part: PartitionSet | None) -> dict[PartitionId, _Role]:
+        """Return the role of each partition in a slice. A missing slice has no partitions."""
+        if part is None:
+            return {}
+        excluded = self._exclusion_of(part)
+        return {
+            (part.topic_id, index): _Role(state.leader, state.leader_epoch, excluded)
+            for index, state in enumerate(part.partitions, part.first_partition)
+        }
 
     def _capture_view(self) -> _Slices:
         """Bring `topics` up to date with the view, and return the view's current slices.
@@ -188,12 +210,12 @@ class Attempt:
                 for index in range(first + present, min(first + SLICE_SIZE, topic.partitions)):
                     yield topic_id, index
 
-    async def _prepare(self, interval_ms: int, *, is_paced: bool) -> None:
+    async def _prepare(self) -> None:
         """Assign each partition to its leader, set `brokers` to those leaders, and send them Prepare."""
         assigned: dict[int, _Assigned] = defaultdict(_Assigned)
         omitted = dict.fromkeys(self._partitions_without_slice(), "its PartitionSet is missing")
         async for part in in_steps(self._slices.values()):
-            for key, role in _roles(part).items():
+            for key, role in self._roles(part).items():
                 # This lookup creates the leader's entry even if no partition gets assigned to it, and that is intended. A
                 # topic that opted out may still have older objects, which its leader can delete only after it has received
                 # a Prepare.
@@ -208,12 +230,7 @@ class Attempt:
         self.brokers = tuple(sorted(assigned))
         self._leave_uncovered(omitted)
         await self._exchange(
-            {
-                broker_id: Request(
-                    Step.PREPARE, self._name, assigned[broker_id], interval_ms, self._previous, is_paced
-                )
-                for broker_id in self.brokers
-            }
+            {broker_id: self._prepare_request(assigned[broker_id]) for broker_id in self.brokers}
         )
 
     async def _verify(self) -> None:
@@ -239,8 +256,8 @@ class Attempt:
         changed: dict[PartitionId, str] = {}
         replaced_slices = (part for key, part in self._slices.items() if current.get(key) is not part)
         async for part in in_steps(replaced_slices):
-            current_roles = _roles(current.get((part.topic_id, part.slice_index)))
-            for key, role in _roles(part).items():
+            current_roles = self._roles(current.get((part.topic_id, part.slice_index)))
+            for key, role in self._roles(part).items():
                 if current_roles.get(key) != role:
                     changed[key] = LEADER_CHANGED
         return changed
@@ -252,7 +269,7 @@ class Attempt:
         async for part in in_steps(new_slices):
             former = self._slices.get((part.topic_id, part.slice_index))
             former_count = len(former.partitions) if former is not None else 0
-            for key, role in islice(_roles(part).items(), former_count, None):
+            for key, role in islice(self._roles(part).items(), former_count, None):
                 new[key] = role.excluded or JUST_CREATED
         return new
 
@@ -261,15 +278,17 @@ class Attempt:
         pending: Collection[int] = self.brokers
         while pending:
             responses = await self._send_step(Step.COLLECT, pending)
-            for broker_id, response in responses.items():
-                if response.blocks_deletion and self._yields_to_deletion:
-                    raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
+            for response in responses.values():
+                self._reported_ends.update(response.ends)
             pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
-            if pending:
-                self._on_uploading()
+            self._on_collected(responses)
+
+    @abstractmethod
+    def _on_collected(self, responses: Mapping[int, Response]) -> None:
+        """Handle the successful responses to one round of Collect. Raises AttemptError to end the attempt."""
 
     async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
-        return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))
+        return await self._exchange(dict.fromkeys(brokers, Request(step, self.name)))
 
     async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Response]:
         """Send each broker its request concurrently, and return the responses by broker id.
@@ -291,6 +310,7 @@ class Attempt:
             sends.append(send(broker_id, earlier_partitions))
             earlier_partitions += len(request.assigned)
         responses = dict(zip(requests, await asyncio.gather(*sends), strict=True))
+        self._check_responses(responses)
         for broker_id, response in responses.items():
             if response.error:
                 raise AttemptError(f"broker {broker_id} failed, because {response.error}")
@@ -309,15 +329,7 @@ class Attempt:
         internal = {key: reason for key, reason in reasons.items() if self._is_internal(key)}
         if internal:
             raise AttemptError(self.describe(internal)[0])
-        may_omit = self._may_omit
-        if may_omit is None:
-            return
-        needed = {
-            key: reason for key, reason in reasons.items() if key not in may_omit and reason != FOLLOWING
-        }
-        descriptions = self.describe(needed)
-        if descriptions:
-            raise CoverageError(descriptions[0])
+        self._check_uncovered(reasons)
 
     def _is_internal(self, key: PartitionId) -> bool:
         topic_id, _ = key
@@ -339,3 +351,61 @@ class Attempt:
             if reason != OPTED_OUT and self.needs_topic(topic_id):
                 names.setdefault(reason, []).append((self.topics[topic_id].name, index))
         return [describe(reason, partitions) for reason, partitions in names.items()]
+
+
+class Attempt(BaseAttempt):
+    """One attempt to take a restore point."""
+
+    def __init__(
+        self,
+        prepare: Request,
+        links: Links,
+        view: ClusterView,
+        *,
+        known_topics: Mapping[UUID, PointTopic],
+        may_omit: Collection[PartitionId] | None,
+        yields_to_deletion: bool,
+        on_uploading: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`prepare` is the first step, without the assigned partitions.
+
+        `may_omit` are the partitions that may be uncovered, or None if any may.
+        With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
+        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError to end the attempt.
+        """
+        super().__init__(prepare.name, links, view, known_topics)
+        self._prepare_template = prepare
+        self._may_omit = may_omit
+        self._yields_to_deletion = yields_to_deletion
+        self._on_uploading = on_uploading
+
+    def _prepare_request(self, assigned: Mapping[PartitionId, int]) -> Request:
+        return self._prepare_template._replace(assigned=assigned)
+
+    def _check_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
+        may_omit = self._may_omit
+        if may_omit is None:
+            return
+        needed = {
+            key: reason for key, reason in reasons.items() if key not in may_omit and reason != FOLLOWING
+        }
+        descriptions = self.describe(needed)
+        if descriptions:
+            raise CoverageError(descriptions[0])
+
+    def _on_collected(self, responses: Mapping[int, Response]) -> None:
+        for broker_id, response in responses.items():
+            if response.blocks_deletion and self._yields_to_deletion:
+                raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
+        if any(response.is_pending for response in responses.values()):
+            self._on_uploading()
+
+    def count_uncovered(self) -> int:
+        """Return the number of uncovered partitions that need attention.
+
+        The user has chosen to opt out or to mirror, and both last, so those partitions must not fire an alert.
+        """
+        return sum(
+            reason not in (OPTED_OUT, FOLLOWING) and self.needs_topic(topic_id)
+            for (topic_id, _), reason in self.uncovered.items()
+        )

@@ -1,9 +1,7 @@
-"""Fixes where a restore point ends in each partition of this broker, and waits until the bucket has those records.
+"""Waits until the bucket has the records of a restore point, for the partitions that this broker leads.
 
-A partition's *cut* is its log end offset and its open transactions at the moment of the point. Before the cut, the
-partition is *frozen*: producers continue, but retention and compaction remove nothing that the point may need. The
-partition is *covered* once a stored manifest, the list of its objects in the bucket, reaches the cut. `participant`
-drives these transitions for the steps of an attempt (docs/design/restore.md#restore-points):
+`frozen` explains how a partition is frozen and cut. The partition is *covered* once a stored manifest, the list of its
+objects in the bucket, reaches the cut (docs/design/restore.md#restore-points):
 
     frozen --Cut--> cut --a stored manifest reaches the cut--> covered
        |             |
@@ -21,21 +19,17 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.replica.partition import Alignment
 from strandline_broker.tiering.flush_progress import archiver_problem, commit_problem
 from strandline_broker.tiering.pacing import gap_within
-from strandline_tiered.formats.point_cut import Cut, OpenTransaction
+from strandline_broker.tiering.points.frozen import LEADER_CHANGED, FrozenPartitions, end_at, log_start_of
+from strandline_tiered.formats.point_cut import Cut
 from strandline_tiered.formats.restore_point import PartitionId
 
 if TYPE_CHECKING:
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
 
-LEADER_CHANGED = "the leader changed"
-NOT_SERVING = "the leader is not serving"
-AWAITS_REPAIR = "the open transactions are unknown until damaged records are repaired"
 BLOCKED_SHARE = 0.25
 """A partition whose upload is blocked is left uncovered after this share of the interval between points."""
 MAX_BLOCKED_S = 900.0
@@ -59,52 +53,18 @@ _YIELD_AFTER_S = 0.002
 """How long a pass over the partitions may run before it lets other tasks use the event loop."""
 
 
-class PartitionCuts:
+class PartitionCuts(FrozenPartitions):
     """The partitions of one broker in one attempt. Each ends up in `covered`, or in `uncovered` with a reason."""
 
     def __init__(self, tiering: Tiering, clock: Clock) -> None:
-        self._tiering = tiering
+        super().__init__(tiering)
         self._clock = clock
-        self._frozen: dict[PartitionId, Archiver] = {}
-        self._cuts: dict[PartitionId, Cut] = {}
         # For each frozen partition whose blocked upload delays a DeleteRecords request, the time to report that.
         self._deletion_deadlines: dict[PartitionId, float] = {}
         # The logs that wait for their turn to roll, and when the turns of the others came.
         self._awaiting_turn: set[PartitionId] = set()
         self._turn_at: dict[PartitionId, float] = {}
         self.covered: dict[PartitionId, Cut] = {}
-        self.uncovered: dict[PartitionId, str] = {}
-
-    def freeze(self, key: PartitionId, leader_epoch: int) -> None:
-        """Freeze a partition, or leave it uncovered unless this broker serves it in `leader_epoch`."""
-        archiver = self._tiering.archiver(key)
-        if archiver is None or archiver.leader_epoch != leader_epoch or not self._is_serving(key, archiver):
-            self.uncovered[key] = NOT_SERVING
-            return
-        partition = archiver.partition
-        if partition.log.replay_gaps:
-            self.uncovered[key] = AWAITS_REPAIR
-            return
-        assert partition.tier is not None, "only tiered partitions are archived"
-        partition.tier.freeze(partition.last_stable_offset)
-        self._frozen[key] = archiver
-
-    def _is_serving(self, key: PartitionId, archiver: Archiver) -> bool:
-        partition = archiver.partition
-        return (
-            self._tiering.archiver(key) is archiver
-            and archiver.belongs_to(partition)
-            and partition.alignment is not Alignment.LOG
-            and not partition.log.failed
-        )
-
-    def cut(self) -> None:
-        """Note where each partition ends. Commits are held meanwhile, so this touches neither the disk nor the bucket."""
-        for key, archiver in list(self._frozen.items()):
-            if archiver.partition.log.replay_gaps:
-                self._leave_uncovered(key, AWAITS_REPAIR)
-            else:
-                self._cuts[key] = _cut_of(archiver.partition)
 
     async def upload(self, interval_s: float, *, is_paced: bool, is_retry: bool = False) -> None:
         """Return when every partition is covered or uncovered. Unless `is_paced`, all logs roll at once.
@@ -185,7 +145,7 @@ class PartitionCuts:
             self._leave_uncovered(key, LEADER_CHANGED)
             return ""
         partition, cut, manifest = archiver.partition, self._cuts[key], archiver.state.published
-        log_start = max(partition.log_start_offset, manifest.log_start if manifest else 0)
+        log_start = log_start_of(archiver)
         if log_start >= cut.end_offset:
             # No record below the cut remains, so the point needs no manifest.
             self.covered[key] = Cut(cut.end_offset)
@@ -193,6 +153,7 @@ class PartitionCuts:
             self.covered[key] = cut._replace(manifest=manifest.name)
         else:
             return self._hasten_upload(archiver, cut) if may_roll else ""
+        self.ends[key] = end_at(partition, cut.end_offset, log_start)
         self._unfreeze(key)
         return ""
 
@@ -213,21 +174,14 @@ class PartitionCuts:
         next_segment = min(log.segment_of(cut.end_offset - 1) + 1, len(log.segments) - 1)
         return archiver_problem(archiver) or commit_problem(partition, log.segments[next_segment].base_offset)
 
-    def _leave_uncovered(self, key: PartitionId, reason: str) -> None:
-        self.uncovered[key] = reason
-        self._unfreeze(key)
-
     def _unfreeze(self, key: PartitionId) -> None:
         self._deletion_deadlines.pop(key, None)
-        tier = self._frozen.pop(key).partition.tier
-        assert tier is not None, "only tiered partitions are archived"
-        tier.unfreeze()
+        super()._unfreeze(key)
 
     def close(self) -> None:
         """Unfreeze the remaining partitions. `upload` must not run afterwards."""
         self._tiering.pacer.clear(self)
-        for key in list(self._frozen):
-            self._unfreeze(key)
+        super().close()
 
 
 def _position_in_period(key: PartitionId) -> float:
@@ -237,14 +191,3 @@ def _position_in_period(key: PartitionId) -> float:
     """
     topic_id, index = key
     return ((topic_id.time_low + index) * _GOLDEN_RATIO) % 1
-
-
-def _cut_of(partition: Partition) -> Cut:
-    """Return the cut at the log end, because a new leader's high watermark may lag behind acknowledged records."""
-    log = partition.log
-    assert not log.staged, "batches are staged and written in one iteration of the event loop"
-    transactions = (
-        OpenTransaction(producer.producer_id, producer.epoch, producer.txn_first_offset)
-        for producer in log.producers.open_transactions()
-    )
-    return Cut(log.end_offset, None, tuple(transactions))

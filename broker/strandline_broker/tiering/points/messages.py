@@ -1,4 +1,4 @@
-"""The messages that brokers exchange to take a restore point, and the connections that carry them.
+"""The messages that brokers exchange to take a restore point or tail, and the connections that carry them.
 
 One broker, the *writer*, takes a point by sending a series of steps to all partition leaders. One such series is an
 *attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from enum import StrEnum
 from types import MappingProxyType
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from uuid import UUID
 
 import orjson
@@ -21,6 +21,7 @@ from strandline_broker.errors import DecodeError
 from strandline_broker.net.peers import PeerError
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
 from strandline_tiered.formats.keys import PointName
+from strandline_tiered.formats.log_ends import LogEnds, ends_of, ends_to_json
 from strandline_tiered.formats.restore_point import PartitionId, group_by_reason, reasons_of
 
 if TYPE_CHECKING:
@@ -35,8 +36,16 @@ class AttemptError(Exception):
     """The attempt cannot produce a point. The text says why, as a clause that fits into a longer message."""
 
 
+class ChainEndedError(AttemptError):
+    """No tail can continue the chain, so tails must wait for the next point."""
+
+
+class ChainTooLargeError(ChainEndedError):
+    """The tail would take the chain past its limit of bytes."""
+
+
 class Step(StrEnum):
-    """The steps of an attempt in their order, and the two requests that may come at any time."""
+    """The steps of an attempt in their order, and then the other requests."""
 
     PREPARE = "Prepare"
     HOLD = "Hold"
@@ -48,6 +57,8 @@ class Step(StrEnum):
     """From the writer after a failure: end the attempt, whichever step it has reached."""
     RENEW = "Renew"
     """From any broker to the writer: take a point now."""
+    PREPARE_TAIL = "PrepareTail"
+    """Prepare for a tail. Brokers before format 10 reject this name, so they cannot mistake a tail for a point."""
 
 
 class Request(NamedTuple):
@@ -66,6 +77,12 @@ class Request(NamedTuple):
     """
     is_paced: bool = False
     """Whether the recipient spreads its rolls over time. False if a flush waits, and from writers before format 9."""
+    wants_ends: bool = False
+    """Whether the response to a point's Collect must have the ends, because tails will start there."""
+    ends: LogEnds = MappingProxyType({})
+    """For a tail, where the assigned partitions ended in the previous one. New partitions are missing."""
+    max_bytes: int = 0
+    """For a tail, how many bytes the chain may still grow."""
 
     def encode(self) -> bytes:
         """Return the request's body."""
@@ -80,6 +97,9 @@ class Request(NamedTuple):
                 "intervalMs": self.interval_ms,
                 "stored": list(self.stored),
                 "paced": self.is_paced,
+                **_those_set(
+                    wantsEnds=self.wants_ends, ends=ends_to_json(self.ends), maxBytes=self.max_bytes
+                ),
             }
         )
 
@@ -92,10 +112,17 @@ class Request(NamedTuple):
             for text, rows in fields["assigned"].items():
                 topic_id = UUID(text)
                 assigned |= {(topic_id, int(index)): int(leader_epoch) for index, leader_epoch in rows}
-            name = PointName(*map(int, fields["name"]))
-            stored = PointName(*map(int, fields["stored"]))
-            is_paced = bool(fields.get("paced"))
-            return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]), stored, is_paced)
+            return cls(
+                step=Step(fields["step"]),
+                name=PointName(*map(int, fields["name"])),
+                assigned=assigned,
+                interval_ms=int(fields["intervalMs"]),
+                stored=PointName(*map(int, fields["stored"])),
+                is_paced=bool(fields.get("paced")),
+                wants_ends=bool(fields.get("wantsEnds")),
+                ends=ends_of(fields.get("ends", {})),
+                max_bytes=int(fields.get("maxBytes", 0)),
+            )
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point request: {error!r}") from error
 
@@ -111,6 +138,18 @@ class Response(NamedTuple):
     """Why the step failed, or an empty string."""
     blocks_deletion: bool = False
     """Whether a DeleteRecords request may time out unless the attempt ends. False from brokers before format 9."""
+    ends: LogEnds = MappingProxyType({})
+    """After the last Collect, where the covered partitions end."""
+    object_sizes: tuple[int, ...] = ()
+    """After a tail's last Collect, the sizes of the broker's `.batches` objects."""
+    digest: str = ""
+    """After a tail's Release, the digest of the leaders in the broker's view. It is empty if that view is frozen."""
+    delay_ms: int = 0
+    """For a tail, how long the broker has delayed commits since it last reported that."""
+    ends_chain: bool = False
+    """Whether `error` also rules out all further tails of the chain."""
+    is_too_large: bool = False
+    """Whether the chain ends because of its size."""
 
     def encode(self) -> bytes:
         """Return the response's body."""
@@ -120,6 +159,14 @@ class Response(NamedTuple):
                 "pending": self.is_pending,
                 "error": self.error,
                 "blocksDeletion": self.blocks_deletion,
+                **_those_set(
+                    ends=ends_to_json(self.ends),
+                    objectSizes=self.object_sizes,
+                    digest=self.digest,
+                    delayMs=self.delay_ms,
+                    endsChain=self.ends_chain,
+                    tooLarge=self.is_too_large,
+                ),
             }
         )
 
@@ -133,9 +180,29 @@ class Response(NamedTuple):
                 is_pending=bool(fields["pending"]),
                 error=str(fields["error"]),
                 blocks_deletion=bool(fields.get("blocksDeletion")),
+                ends=ends_of(fields.get("ends", {})),
+                object_sizes=tuple(map(int, fields.get("objectSizes", ()))),
+                digest=str(fields.get("digest", "")),
+                delay_ms=int(fields.get("delayMs", 0)),
+                ends_chain=bool(fields.get("endsChain")),
+                is_too_large=bool(fields.get("tooLarge")),
             )
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point response: {error!r}") from error
+
+    @classmethod
+    def of_failure(cls, error: AttemptError) -> Response:
+        """Return the response to a step that has failed."""
+        return cls(
+            error=str(error),
+            ends_chain=isinstance(error, ChainEndedError),
+            is_too_large=isinstance(error, ChainTooLargeError),
+        )
+
+
+def _those_set(**fields: Any) -> dict[str, Any]:
+    """Return the fields that are not empty. A missing field is decoded as empty."""
+    return {name: value for name, value in fields.items() if value}
 
 
 Serve: TypeAlias = Callable[[Request], Awaitable[Response]]
@@ -143,7 +210,7 @@ Connect: TypeAlias = "Callable[[int], Awaitable[PeerConnection]]"
 
 
 class Links:
-    """The connections to the other brokers for one attempt.
+    """The connections to the other brokers for one attempt, or for consecutive tails.
 
     Each connection is opened on first use, and stays open until `close`. The caller sends one request at a time to each
     broker. Nothing is resent after a failure, so no step runs twice.
@@ -171,6 +238,7 @@ class Links:
             return Response(error="it does not respond")
 
     def close(self) -> None:
-        """Close the connections."""
+        """Close the connections. The next request opens a new one."""
         for connection in self._connections.values():
             connection.close()
+        self._connections.clear()

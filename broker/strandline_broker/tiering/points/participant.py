@@ -1,10 +1,10 @@
-"""One broker's steps in an attempt to take a restore point (docs/design/restore.md#restore-points).
+"""One broker's steps in an attempt to take a restore point (docs/design/restore.md#restore-points) or a tail.
 
 One broker, the *writer*, sends these steps to all leaders:
 
 | step    | the participant |
 |---------|-----------------|
-| Prepare | pins the objects that the point may need, and freezes its assigned partitions (`cuts`) |
+| Prepare | pins the objects that the point may need, and freezes its assigned partitions (`frozen`) |
 | Hold    | parks new transaction commits, and waits for the markers of earlier ones |
 | Offsets | captures the offsets of its groups |
 | Cut     | notes where each partition ends |
@@ -22,25 +22,29 @@ includes a partition whose commit marker is still missing when Hold stops waitin
 
 The steps run in the order of the table. The attempt ends early if a step fails, the writer sends Abandon, a newer attempt
 begins, or the writer stops sending requests. Ending it releases the commits and unfreezes the partitions.
+
+A tail has the same steps, but pins nothing and stores another kind of part (docs/design/tails.md#taking-a-tail). After its
+Release, an attempt survives newer attempts of the other kind, so a broker can be in one attempt of each kind.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
 from strandline_broker.coordinator.slot import Phase
-from strandline_broker.tiering.offset_snapshots import Capture
-from strandline_broker.tiering.points.cuts import PartitionCuts
+from strandline_broker.seams.waiting import Pacer
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
+from strandline_broker.tiering.points.part import PointPart
+from strandline_broker.tiering.tails.part import SnapshotCache, TailPart
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
-from strandline_tiered.formats.keys import OffsetsName, PointName
-from strandline_tiered.formats.restore_point import PartitionId, encode_part
-from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.formats.restore_point import PartitionId
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.coordinator.transactions import TransactionCoordinator
@@ -49,6 +53,8 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_broker.tiering.points.deletions import PinKeeper
+    from strandline_broker.tiering.points.frozen import FrozenPartitions
+    from strandline_broker.tiering.tails.leaders import LeaderDigests
     from strandline_cluster.views.view import ClusterView
 
 PAUSE_LIMIT_S = 1.0
@@ -62,29 +68,59 @@ WRITER_TIMEOUT_S = 15.0
 COLLECT_WAIT_S = 1.0
 """How long one Collect request waits for the uploads before it tells the writer to repeat the request."""
 _MARKERS_POLL_S = 0.001
+_FROZEN_PER_STEP = 200
+"""Prepare lets other tasks run after this many partitions."""
 _ORDER = tuple(Step)
+_ENDED = "it has ended the attempt"
+
+
+class Part(Protocol):
+    """What this broker contributes to a point or a tail."""
+
+    @property
+    def partitions(self) -> FrozenPartitions:
+        """The assigned partitions, except those of internal topics."""
+        ...
+
+    def capture_offsets(self, slots: Mapping[PartitionId, Slot[Any]]) -> None:
+        """Capture the group offsets and the share state in memory."""
+        ...
+
+    def blocks_deletion(self) -> bool:
+        """Return whether a DeleteRecords request may time out unless the attempt ends."""
+        ...
+
+    async def store(self) -> Response:
+        """Write to the bucket, and return the last response to Collect. Raises AttemptError, ObjectStoreError."""
+        ...
 
 
 class _Attempt:
     """The state of one attempt on this broker."""
 
-    def __init__(self, request: Request, partitions: PartitionCuts, *, is_retry: bool) -> None:
-        self.name = request.name
-        self.previous = request.stored
-        """The highest stored point."""
-        self.interval_s = request.interval_ms / 1000
-        self.is_paced = request.is_paced
-        self.is_retry = is_retry
-        """Whether the previous attempt may have failed, because this broker's last attempt is not the stored point."""
+    def __init__(self, prepare: Request, part: Part) -> None:
+        self.name = prepare.name
+        self.is_tail = prepare.step is Step.PREPARE_TAIL
+        self.part = part
         self.step = Step.PREPARE
         """The last step that began."""
-        self.partitions = partitions
         self.slots: dict[PartitionId, Slot[Any]] = {}
         """The assigned partitions of internal topics, with their coordinators."""
-        self.offsets: dict[PartitionId, Capture] = {}
-        """The result of the Offsets step."""
-        self.storing: asyncio.Task[str] | None = None
-        """The task of `_store_part`, which the first Collect starts."""
+        self.storing: asyncio.Task[Response] | None = None
+        """The task that stores the part, which the first Collect starts."""
+        self.timeout: asyncio.TimerHandle | None = None
+        """Ends the attempt unless the writer sends another request."""
+
+    @property
+    def is_released(self) -> bool:
+        """Whether the attempt is past its pause of commits."""
+        return self.step in (Step.RELEASE, Step.COLLECT)
+
+    def is_next_step(self, step: Step) -> bool:
+        """Whether a step continues the attempt in the right order. Only Collect may be repeated."""
+        if self.step is Step.COLLECT:
+            return step is Step.COLLECT
+        return step is _ORDER[_ORDER.index(self.step) + 1]
 
 
 class Participant:
@@ -97,6 +133,7 @@ class Participant:
         pins: PinKeeper,
         *,
         view: ClusterView,
+        digests: LeaderDigests,
         transactions: TransactionCoordinator,
         offset_slots: Callable[[], Iterable[OffsetsSlot]],
         clock: Clock,
@@ -105,93 +142,128 @@ class Participant:
         self._tiering = tiering
         self._pins = pins
         self._view = view
+        self._digests = digests
         self._transactions = transactions
         self._offset_slots = offset_slots
         self._clock = clock
-        self._attempt: _Attempt | None = None
+        # At most one attempt of each kind, of which at most one is before its Release.
+        self._attempts: dict[PointName, _Attempt] = {}
         # The name of the newest attempt that was prepared, so that a late Prepare cannot restart an older one.
         self._newest_prepared = PointName(0, 0)
-        self._timeout: asyncio.TimerHandle | None = None
+        self._newest_point = self._newest_tail = PointName(0, 0)
+        self._tail_snapshots = SnapshotCache()
+        # The part of `CommitPause.delaying_s` that writers of tails have been told about.
+        self._reported_delay_ms = 0
 
     async def serve(self, request: Request) -> Response:
         """Run the requested step, and return its outcome. A step that is out of order gets an error and does not run."""
-        if request.step is Step.PREPARE and request.name > self._newest_prepared:
-            self.end_attempt()
-            is_retry = request.stored != self._newest_prepared
-            self._newest_prepared = request.name
-            self._attempt = _Attempt(request, PartitionCuts(self._tiering, self._clock), is_retry=is_retry)
-        elif not self._is_next_step(request):
-            # Abandon is never the next step, so it is handled here. The writer ignores the response to it.
-            if request.step is Step.ABANDON and request.name == self._newest_prepared:
-                self.end_attempt()
-            return Response(error="it has ended the attempt, or has restarted")
-        attempt = self._attempt
-        assert attempt is not None
-        attempt.step = request.step
-        if self._timeout is not None:
-            self._timeout.cancel()
-        self._timeout = asyncio.get_running_loop().call_later(WRITER_TIMEOUT_S, self.end_attempt)
+        response = await self._serve(request)
+        if request.name != self._newest_tail:
+            return response
+        total_ms = round(self._transactions.commit_pause.delaying_s * 1000)
+        delay_ms, self._reported_delay_ms = total_ms - self._reported_delay_ms, total_ms
+        return response._replace(delay_ms=delay_ms)
+
+    async def _serve(self, request: Request) -> Response:
+        attempt = self._attempts.get(request.name)
+        if request.step in (Step.PREPARE, Step.PREPARE_TAIL) and request.name > self._newest_prepared:
+            attempt = self._begin(request)
+        elif attempt is not None and attempt.is_next_step(request.step):
+            attempt.step = request.step
+        else:
+            # Abandon is never the next step, so it is handled here. The writer ignores the error.
+            if attempt is not None and request.step is Step.ABANDON:
+                self._end(attempt)
+            return Response(error=f"{_ENDED}, or has restarted")
+        if attempt.timeout is not None:
+            attempt.timeout.cancel()
+        attempt.timeout = asyncio.get_running_loop().call_later(WRITER_TIMEOUT_S, self._end, attempt)
         try:
             return await self._run(attempt, request)
         except AttemptError as error:
-            if attempt is self._attempt:
-                self.end_attempt()
-            return Response(error=str(error))
+            self._end(attempt)
+            return Response.of_failure(error)
 
-    def _is_next_step(self, request: Request) -> bool:
-        """Whether the request continues the current attempt in the right order. Only Collect may be repeated."""
-        attempt = self._attempt
-        if attempt is None or attempt.name != request.name:
-            return False
-        if attempt.step is Step.COLLECT:
-            return request.step is Step.COLLECT
-        next_step = _ORDER[_ORDER.index(attempt.step) + 1]
-        return request.step is next_step
+    def _begin(self, prepare: Request) -> _Attempt:
+        """Create an attempt, and end those that cannot run beside it."""
+        is_tail = prepare.step is Step.PREPARE_TAIL
+        for older in list(self._attempts.values()):
+            if older.is_tail == is_tail or not older.is_released:
+                self._end(older)
+        self._newest_prepared = prepare.name
+        part = self._begin_tail(prepare) if is_tail else self._begin_point(prepare)
+        attempt = self._attempts[prepare.name] = _Attempt(prepare, part)
+        return attempt
 
-    def end_attempt(self) -> None:
-        """Release the commits and unfreeze the partitions of the current attempt, if there is one."""
-        attempt, self._attempt = self._attempt, None
-        if self._timeout is not None:
-            self._timeout.cancel()
-        if attempt is not None:
+    def _begin_point(self, prepare: Request) -> Part:
+        # The previous attempt may have failed if it is not the stored point.
+        is_retry = prepare.stored != self._newest_point
+        self._newest_point = prepare.name
+        self._pins.mark(prepare.name, prepare.stored)
+        return PointPart(self._broker_id, self._tiering, self._clock, prepare, is_retry=is_retry)
+
+    def _begin_tail(self, prepare: Request) -> Part:
+        self._newest_tail = prepare.name
+        return TailPart(self._broker_id, self._tiering, self._clock, prepare, self._tail_snapshots)
+
+    def end_attempts(self) -> None:
+        """Release the commits and unfreeze the partitions of the current attempts."""
+        for attempt in list(self._attempts.values()):
+            self._end(attempt)
+
+    def _end(self, attempt: _Attempt) -> None:
+        if self._attempts.pop(attempt.name, None) is None:
+            return
+        if attempt.timeout is not None:
+            attempt.timeout.cancel()
+        if not attempt.is_released:  # Otherwise a running pause belongs to a newer attempt.
             self._transactions.commit_pause.end()
-            if attempt.storing is not None:
-                attempt.storing.cancel()
-            attempt.partitions.close()
+        if attempt.storing is not None:
+            attempt.storing.cancel()
+        attempt.part.partitions.close()
+
+    def _check_running(self, attempt: _Attempt) -> None:
+        """Raise AttemptError if the attempt has ended while a step was waiting."""
+        if attempt.name not in self._attempts:
+            raise AttemptError(_ENDED)
 
     async def _run(self, attempt: _Attempt, request: Request) -> Response:
         match request.step:
-            case Step.PREPARE:
-                self._prepare(attempt, request)
-                return Response(attempt.partitions.uncovered)
+            case Step.PREPARE | Step.PREPARE_TAIL:
+                await self._prepare(attempt, request)
+                return Response(attempt.part.partitions.uncovered)
             case Step.HOLD:
                 return await self._hold()
             case Step.OFFSETS:
                 self._capture_offsets(attempt)
             case Step.CUT:
-                attempt.partitions.cut()
+                attempt.part.partitions.cut()
             case Step.RELEASE:
                 self._release(attempt)
+                if attempt.is_tail:
+                    return Response(digest=await self._digests.of_view())
             case _:
                 return await self._collect(attempt)
         return Response()
 
-    def _prepare(self, attempt: _Attempt, request: Request) -> None:
-        """Pin the objects, and freeze the assigned partitions.
+    async def _prepare(self, attempt: _Attempt, request: Request) -> None:
+        """Freeze the assigned partitions.
 
         Partitions of internal topics are not frozen. Their state is in a coordinator, whose `Slot` is noted for the
         later steps.
         """
-        self._pins.mark(attempt.name, request.stored)
         active: list[Slot[Any]] = [*self._offset_slots(), *self._transactions.active_slots()]
         slots = {(UUID(bytes=slot.partition.topic_id), slot.partition.index): slot for slot in active}
+        pacer = Pacer(_FROZEN_PER_STEP)
         for key, leader_epoch in request.assigned.items():
             if key in slots and slots[key].epoch == leader_epoch:
                 attempt.slots[key] = slots[key]
             else:
                 # An internal partition gets here if its coordinator is not active in the assigned epoch. It has no
                 # archiver, so `freeze` reports it as uncovered.
-                attempt.partitions.freeze(key, leader_epoch)
+                attempt.part.partitions.freeze(key, leader_epoch)
+            await pacer.advance()
+            self._check_running(attempt)
 
     async def _hold(self) -> Response:
         """Park new commits and wait for the markers of earlier ones. Return the partitions that still lack a marker."""
@@ -233,9 +305,9 @@ class Participant:
 
     def _capture_offsets(self, attempt: _Attempt) -> None:
         _check_coordinators(attempt)
-        for key, slot in attempt.slots.items():
-            if slot.partition.topic in SNAPSHOT_TOPICS:
-                attempt.offsets[key] = Capture(slot, "point")
+        attempt.part.capture_offsets(
+            {key: slot for key, slot in attempt.slots.items() if slot.partition.topic in SNAPSHOT_TOPICS}
+        )
 
     def _release(self, attempt: _Attempt) -> None:
         was_still_paused = self._transactions.commit_pause.end()
@@ -251,36 +323,26 @@ class Participant:
         The attempt ends once the result is known. Until then, the response tells the writer to repeat the step.
         """
         if attempt.storing is None:
-            attempt.storing = asyncio.get_running_loop().create_task(self._store_part(attempt))
+            attempt.storing = asyncio.get_running_loop().create_task(_store(attempt.part))
         await asyncio.wait([attempt.storing], timeout=COLLECT_WAIT_S)
-        if attempt is not self._attempt:
-            raise AttemptError("it has ended the attempt")
+        self._check_running(attempt)
         if not attempt.storing.done():
             # If the point needs an uncovered partition, the writer ends the attempt before more logs roll in vain.
-            partitions = attempt.partitions
+            part = attempt.part
             return Response(
-                partitions.uncovered, is_pending=True, blocks_deletion=partitions.blocks_deletion()
+                part.partitions.uncovered, is_pending=True, blocks_deletion=part.blocks_deletion()
             )
-        self.end_attempt()
-        return Response(attempt.partitions.uncovered, error=attempt.storing.result())
+        self._end(attempt)
+        return attempt.storing.result()
 
-    async def _store_part(self, attempt: _Attempt) -> str:
-        """Upload the partitions and store the part. Return why that failed, or an empty string."""
-        snapshots = {}
-        for key, capture in attempt.offsets.items():
-            name = OffsetsName(attempt.slots[key].epoch, attempt.name.sequence)
-            encoded = await capture.encode(name, self._clock.now_ms())
-            snapshots[key] = encoded.parts
-        await attempt.partitions.upload(
-            attempt.interval_s, is_paced=attempt.is_paced, is_retry=attempt.is_retry
-        )
-        key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
-        part = encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots)
-        try:
-            await put_verified(self._tiering.store, key_in_bucket, part)
-        except ObjectStoreError as error:
-            return f"it cannot write to the bucket: {error}"
-        return ""
+
+async def _store(part: Part) -> Response:
+    try:
+        return await part.store()
+    except AttemptError as error:
+        return Response.of_failure(error)
+    except ObjectStoreError as error:
+        return Response(error=f"it cannot write to the bucket: {error}")
 
 
 def _check_coordinators(attempt: _Attempt) -> None:

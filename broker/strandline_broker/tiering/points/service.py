@@ -1,9 +1,10 @@
 """Assembles everything that one broker does for restore points, and runs its background tasks.
 
-Every broker has the same three components:
+Every broker has the same components:
 
 - `PointWriter` decides when to take a point, and sends the steps to all brokers. It is active only on the *writer*, the
   broker that leads partition 0 of `__consumer_offsets`.
+- `TailWriter` does the same for the tails between the points, and `TailAnnouncer` publishes their state.
 - `Participant` runs those steps for the partitions that this broker leads.
 - `PinKeeper` delays the deletion of objects that the newest point still needs.
 
@@ -23,8 +24,12 @@ from strandline_broker.net.connection import Pending
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Links, Request, Response, Step
+from strandline_broker.tiering.points.order import AttemptOrder
 from strandline_broker.tiering.points.participant import Participant
 from strandline_broker.tiering.points.writer import PointWriter
+from strandline_broker.tiering.tails.announcer import TailAnnouncer
+from strandline_broker.tiering.tails.leaders import LeaderDigests
+from strandline_broker.tiering.tails.writer import TailWriter
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import NO_LEADER
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
@@ -85,18 +90,36 @@ class RestorePoints:
         # The count of repairs in the bucket that the writer of the points has heard about.
         self._reported_repairs = 0
         self._pins = PinKeeper(tiering, view, store)
+        order, digests = AttemptOrder(), LeaderDigests(view)
         self.participant = Participant(
             config.broker_id,
             tiering,
             self._pins,
             view=view,
+            digests=digests,
             transactions=transactions,
             offset_slots=offset_slots,
             clock=clock,
         )
-        self.writer = PointWriter(
+        self.tails: TailWriter = TailWriter(
             config,
             tiering,
+            view=view,
+            digests=digests,
+            order=order,
+            epoch=writer_epoch,
+            links=self._open_links(),
+            point_interval_ms=lambda: self.writer.interval_ms,
+            request_point=self._request_point,
+            clock=clock,
+            rng=rng,
+        )
+        self._announcer = TailAnnouncer(self.tails, view, store, writer_epoch, clock)
+        self.writer: PointWriter = PointWriter(
+            config,
+            tiering,
+            self.tails,
+            order=order,
             view=view,
             store=store,
             epoch=writer_epoch,
@@ -109,6 +132,8 @@ class RestorePoints:
         """Start the background work, which runs until the broker's tasks are cancelled."""
         self._tasks.keep(self._pins.run)
         self._tasks.keep(self.writer.run)
+        self._tasks.keep(self.tails.run)
+        self._tasks.keep(self._announcer.run)
         self._tasks.keep(self._scrub_points)
         self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
 
@@ -128,8 +153,11 @@ class RestorePoints:
         """Pass Renew, which asks for a new point, to the writer, and every other request to the participant."""
         if request.step is not Step.RENEW:
             return await self.participant.serve(request)
-        self.writer.request()
+        self._request_point()
         return Response()
+
+    def _request_point(self) -> None:
+        self.writer.request()
 
     async def _scrub_points(self) -> None:
         """Periodically check that a restore could still use the newest point. Only the writer's check does anything."""

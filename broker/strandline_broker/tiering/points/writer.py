@@ -24,6 +24,9 @@ retries sooner after a setback.
 A DeleteRecords request waits for an attempt, which in turn may wait for an open transaction. The writer then abandons the
 attempt, but only once for each point, because applications such as Kafka Streams delete records periodically. That is not
 a setback, so a deletion never costs the point a partition. See docs/design/restore.md#restore-points.
+
+Tails continue the newest point, so `TailWriter` learns of each point that is stored, retracted or withdrawn. In return,
+tails can postpone the next point (docs/design/tails.md#the-span).
 """
 
 from __future__ import annotations
@@ -36,32 +39,26 @@ from typing import TYPE_CHECKING, Any
 
 from strandline_broker.problems import Tier
 from strandline_broker.seams.waiting import wait_for_event
-from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, BlockedDeletionError, CoverageError
-from strandline_broker.tiering.points.messages import AttemptError
-from strandline_cluster.bucket.flush import MAX_PROBLEM_LENGTH, to_annotation
+from strandline_broker.tiering.points.annotation import annotate
+from strandline_broker.tiering.points.attempt import Attempt, BlockedDeletionError, CoverageError
+from strandline_broker.tiering.points.messages import AttemptError, Request, Step
+from strandline_broker.tiering.tails.collection import TailCollector
+from strandline_cluster.bucket.flush import MAX_PROBLEM_LENGTH
 from strandline_cluster.bucket.restore_points import (
+    LIFETIME_INTERVALS,
     MAX_UNCOVERED_TEXTS,
     PointState,
     lifetime_ms,
     points_of,
 )
 from strandline_cluster.formats import FORMAT_6
-from strandline_cluster.model import (
-    ANNOTATION_RESTORE_POINT,
-    CLUSTER_STATE,
-    LEASE,
-    ClusterState,
-    PartitionSet,
-    cluster_state_name,
-)
+from strandline_cluster.model import LEASE, PartitionSet
 from strandline_cluster.network.backoff import Backoff
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
-from strandline_cluster.stores.patches import swap_annotation
-from strandline_cluster.stores.store import StoreError, retry_on_conflict
+from strandline_cluster.stores.store import StoreError
 from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.restore_point import (
-    OPTED_OUT,
     POINTS_FAILED,
     Point,
     PointTopic,
@@ -75,13 +72,15 @@ from strandline_tiered.stores.object_store import ObjectStoreError, Rejected, pu
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from uuid import UUID
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.points.messages import Links
+    from strandline_broker.tiering.points.order import AttemptOrder
+    from strandline_broker.tiering.tails.writer import TailWriter
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
@@ -107,8 +106,15 @@ FLUSH_RETRY_S = 3.0
 REPORT_AFTER_FAILURES = 3
 """After this many failed attempts since the last point, the problem is published in the annotation."""
 _PAUSE_AFTER_WITHDRAWAL_S = 1.0
+_POSTPONEMENT_POLL_S = 1.0
 _BEFORE_FIRST_POINT = PointName(0, 0)
-_NO_POINT: dict[str, Any] = {"name": (), "taken_at_ms": 0, "uncovered_count": 0, "uncovered": ()}
+_NO_POINT: dict[str, Any] = {
+    "name": (),
+    "taken_at_ms": 0,
+    "uncovered_count": 0,
+    "uncovered": (),
+    "tail_at_ms": 0,
+}
 """The fields of `PointState` while no point is announced."""
 _FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
 
@@ -124,7 +130,9 @@ class PointWriter:
         self,
         config: BrokerConfig,
         tiering: Tiering,
+        tails: TailWriter,
         *,
+        order: AttemptOrder,
         view: ClusterView,
         store: ClusterStore,
         epoch: Callable[[], int | None],
@@ -134,6 +142,9 @@ class PointWriter:
     ) -> None:
         self._config = config
         self._tiering = tiering
+        self._tails = tails
+        self._tail_collector = TailCollector(tiering, clock, are_tails_on=config.tiering_tail_interval_ms > 0)
+        self._order = order
         self._view = view
         self._store = store
         self._epoch = epoch
@@ -142,8 +153,9 @@ class PointWriter:
         self._backoff = Backoff(rng, first_s=0.5, cap_s=LONGEST_RETRY_S)
         self._requested = asyncio.Event()
         """Ends the pause before the next turn. `request` sets it, and `run` clears it when a turn begins."""
-        # The sequences of the last attempt and of the last stored point.
-        self._sequence = 0
+        # Whether a turn has begun since the last point. Tails do not postpone the repetition of such a turn.
+        self._is_point_due = False
+        # The sequence of the last stored point.
         self._stored_sequence = 0
         # The last flush that requested a point, and the sequence of the first attempt after that request.
         self._flush_id = ""
@@ -192,9 +204,9 @@ class PointWriter:
             return 0
         if configured_ms > 0:
             return max(configured_ms, MIN_INTERVAL_MS)
-        # By default, only a cluster that uses transactions takes points.
+        # By default, only a cluster that uses transactions or tails takes points.
         uses_transactions = TRANSACTION_STATE in view.topics or (view.state and view.state.uses_transactions)
-        if not uses_transactions:
+        if not uses_transactions and not self._tails.interval_ms:
             return 0
         shortest_ms, longest_ms = DEFAULT_INTERVAL_RANGE_MS
         return min(max(config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
@@ -215,7 +227,7 @@ class PointWriter:
         """
         if self._flush_id != flush_id:
             self._flush_id = flush_id
-            self._flush_sequence = self._sequence + 1
+            self._flush_sequence = self._order.sequence + 1
             self._problem = ""
             self.request()
         if not self._is_flush_waiting or not self._has_work():
@@ -261,7 +273,7 @@ class PointWriter:
             pause_s = 0.0
             # If a point is announced, wait until the next one is due. But a point expires by the interval with which it
             # was taken, so a changed setting needs a new point at once.
-            if points.taken_at_ms and points.interval_ms == self.interval_ms:
+            if points.taken_at_ms and points.interval_ms in (self.interval_ms, self._long_interval_ms):
                 pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
             await self._pause(pause_s)
             while epoch is not None and epoch == self._epoch() and self._has_work():
@@ -270,12 +282,34 @@ class PointWriter:
                 await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
+        """Wait until the next turn is due or requested. Tails may extend the pause to the announced interval."""
         await wait_for_event(self._requested, seconds)
+        ends_at = self._clock.monotonic() + self._long_interval_ms / 1000  # even if the wall clock goes back
+        while self._is_postponed() and not self._requested.is_set() and self._clock.monotonic() < ends_at:
+            await wait_for_event(self._requested, _POSTPONEMENT_POLL_S)
+
+    @property
+    def _long_interval_ms(self) -> int:
+        """The interval that a point announces while tails flow."""
+        interval_ms = self.interval_ms
+        if not interval_ms or not self._tails.interval_ms:
+            return interval_ms
+        return max(interval_ms, self._config.tiering_tail_span_ms)
+
+    def _is_postponed(self) -> bool:
+        """Whether tails replace the point that would otherwise be due."""
+        points, long_interval_ms = points_of(self._view.state), self._long_interval_ms
+        is_span_announced = self.interval_ms < long_interval_ms == points.interval_ms
+        if not is_span_announced or not points.taken_at_ms or self._is_point_due:
+            return False
+        is_within_span = points.age_ms(self._clock.now_ms()) < long_interval_ms * PERIOD_SHARE
+        return is_within_span and self._tails.may_replace_point
 
     async def _take_turn(self, epoch: int) -> float:
         """Take or withdraw a point, and return the time until the next turn."""
         began, interval_ms = self._clock.monotonic(), self.interval_ms
         self._turn_interval_ms = interval_ms
+        self._is_point_due = True
         interval_s = interval_ms / 1000
         longest_retry_s = LONGEST_RETRY_S
         if interval_ms:
@@ -303,7 +337,7 @@ class PointWriter:
                 await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
             return min(self._backoff.next_s(), longest_retry_s)
         self._failures = self._setbacks = 0
-        self._has_yielded_to_deletion = False
+        self._is_point_due = self._has_yielded_to_deletion = False
         self._problem = ""
         self._backoff.reset()
         period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
@@ -325,58 +359,89 @@ class PointWriter:
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
         """Run the steps in the module's docstring. Raises one of `_FAILURES`, which include every AttemptError."""
-        name = self._next_name(epoch)
-        previous = await self._load_previous(name)
+        previous = await self._load_previous(epoch)
         points = points_of(self._view.state)
         since_ms = points.since_ms if points.interval_ms else self._clock.now_ms()
         # A point that is still announced keeps its own interval, by which it expires.
         shown_ms = points.interval_ms if points.taken_at_ms else interval_ms
         await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
-        must_keep_coverage = self._setbacks < MAX_SETBACKS or self._is_terminating
-        taken_at_ms = self._clock.now_ms()
-        is_paced = not self._is_flush_waiting
+        wants_ends = self._tails.may_start_chain
         with contextlib.closing(self._open_links()) as links:
-            attempt = Attempt(
-                name,
-                links,
-                self._view,
-                previous=previous.name,
-                known_topics={**self._vanished, **previous.topics},
-                may_omit=previous.uncovered if must_keep_coverage else None,
-                yields_to_deletion=not self._has_yielded_to_deletion,
-                on_uploading=partial(self._on_uploading, is_paced=is_paced),
-            )
-            # The attempt has just captured the leader epochs from the view, and verifies them after the cut. If this
-            # broker is the writer in that same view, the verification also proves that it was not deposed.
-            if epoch != self._epoch():
-                raise AttemptError("another broker takes the points now")
-            await attempt.run(interval_ms, is_paced=is_paced)
-        expires_at_ms = taken_at_ms + lifetime_ms(interval_ms)
-        await self._put(
-            Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
+            async with self._order.turn_to_cut(epoch) as name:
+                taken_at_ms = self._clock.now_ms()
+                prepare = Request(
+                    Step.PREPARE,
+                    name,
+                    interval_ms=interval_ms,
+                    stored=previous.name,
+                    is_paced=not self._is_flush_waiting,
+                    wants_ends=wants_ends,
+                )
+                attempt = self._create_attempt(prepare, links, previous)
+                await attempt.cut()
+            await attempt.collect()
+        uncovered_count = attempt.count_uncovered()
+        starts_chain = wants_ends and not uncovered_count
+        if starts_chain and self._tails.is_flowing:
+            interval_ms = self._long_interval_ms or interval_ms
+        point = Point(
+            name,
+            taken_at_ms,
+            expires_at_ms=taken_at_ms + lifetime_ms(interval_ms),
+            brokers=attempt.brokers,
+            topics=attempt.topics,
+            uncovered=attempt.uncovered,
+            ends=attempt.ends if starts_chain else None,
         )
+        await self._put(point)
+        self._tails.note_point(point)
         if previous.name == _BEFORE_FIRST_POINT:
             await self._put_proof_of_first_point(name)
-        uncovered = attempt.describe(attempt.uncovered)
-        # The user has chosen to opt out or to mirror, and both last, so those partitions must not fire an alert.
-        uncovered_count = sum(
-            reason not in (OPTED_OUT, FOLLOWING) and attempt.needs_topic(topic_id)
-            for (topic_id, _), reason in attempt.uncovered.items()
+        await self._announce(point, interval_ms, uncovered_count, attempt.describe(attempt.uncovered))
+        await self._delete_older_points(name, is_complete=not uncovered_count)
+
+    def _create_attempt(self, prepare: Request, links: Links, previous: Point) -> Attempt:
+        """Return the attempt. Raises AttemptError if this broker is no longer the writer."""
+        attempt = Attempt(
+            prepare,
+            links,
+            self._view,
+            known_topics={**self._vanished, **previous.topics},
+            may_omit=previous.uncovered if self._must_keep_coverage(previous) else None,
+            yields_to_deletion=not self._has_yielded_to_deletion,
+            on_uploading=partial(self._on_uploading, is_paced=prepare.is_paced),
         )
+        # The attempt has just captured the leader epochs from the view, and verifies them after the cut. If this
+        # broker is the writer in that same view, the verification also proves that it was not deposed.
+        if prepare.name.epoch != self._epoch():
+            raise AttemptError("another broker takes the points now")
+        return attempt
+
+    def _must_keep_coverage(self, previous: Point) -> bool:
+        """Whether the next point must cover every partition that the previous one covers."""
+        if self._setbacks < MAX_SETBACKS or self._is_terminating:
+            return True
+        # A smaller point would end the chain of tails, which covers all partitions.
+        lifetime_left_ms = previous.expires_at_ms - self._clock.now_ms()
+        expires_soon = lifetime_left_ms < (previous.expires_at_ms - previous.taken_at_ms) / LIFETIME_INTERVALS
+        return self._tails.is_flowing and not expires_soon and not self._is_flush_waiting
+
+    async def _announce(
+        self, point: Point, interval_ms: int, uncovered_count: int, uncovered: Sequence[str]
+    ) -> None:
         await self._annotate(
-            epoch,
+            point.name.epoch,
             interval_ms=interval_ms,
-            name=tuple(name),
-            taken_at_ms=taken_at_ms,
+            name=tuple(point.name),
+            taken_at_ms=point.taken_at_ms,
             uncovered_count=uncovered_count,
             uncovered=tuple(uncovered[:MAX_UNCOVERED_TEXTS]),
             problem="",
         )
-        self._stored_sequence = name.sequence
+        self._stored_sequence = point.name.sequence
         self._note_repair()
         if uncovered_count:
             logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
-        await self._delete_older_points(name)
 
     async def _withdraw(self, epoch: int, reason: str, **changes: Any) -> None:
         """Store a point that covers nothing, and then turn protection off.
@@ -384,8 +449,9 @@ class PointWriter:
         The order matters. Once protection is off, brokers delete objects of the former point, so no restore may choose
         it. `changes` are further fields to set in the annotation.
         """
-        name = self._next_name(epoch)
-        await self._load_previous(name)
+        await self._load_previous(epoch)
+        self._tails.note_point_lost("the restore point is withdrawn")
+        name = self._order.next_name(epoch)
         try:
             await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
         except Rejected:
@@ -397,7 +463,7 @@ class PointWriter:
             await collect_points(self._tiering.store, self._tiering.cluster_id, name)
         await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
         logger.warning("the restore point is withdrawn, because %s", reason)
-        await self._delete_older_points(name)
+        await self._delete_older_points(name, is_complete=not reason.startswith(POINTS_FAILED))
 
     async def verify(self) -> None:
         """Replace the announced point if a restore could not use it. Raises ObjectStoreError."""
@@ -426,6 +492,8 @@ class PointWriter:
         """Stop announcing an unusable point, so that the status promises nothing until a new one is stored."""
         logger.error("replacing the restore point, because %s", damage)
         self._damage = damage
+        if points_of(self._view.state).name == announced:
+            self._tails.note_point_lost("the restore point is unusable")
         await self._annotate(epoch, if_name=announced, **_NO_POINT)
 
     def _note_repair(self) -> None:
@@ -439,11 +507,7 @@ class PointWriter:
             self._tiering.problems.record_repair((topic.topic_id, 0), Tier.BUCKET, what)
         self._damage = ""
 
-    def _next_name(self, epoch: int) -> PointName:
-        self._sequence += 1
-        return PointName(epoch, self._sequence)
-
-    async def _load_previous(self, name: PointName) -> Point:
+    async def _load_previous(self, epoch: int) -> Point:
         """Return the newest point in the bucket, or an empty point if there is none or it is damaged.
 
         If the announced point turns out to be lost or damaged, it is retracted. This read comes first in a turn, so an
@@ -458,8 +522,8 @@ class PointWriter:
         except FormatError as error:
             previous, damage = None, f"it is damaged ({error})"
         if damage and announced:
-            await self._retract(name.epoch, announced, damage)
-        if previous is not None and previous.name >= name:
+            await self._retract(epoch, announced, damage)
+        if previous is not None and previous.name > PointName(epoch, self._order.sequence):
             raise AttemptError(
                 f"the bucket has a point of epoch {previous.name.epoch}, which outranks this broker's"
             )
@@ -476,35 +540,17 @@ class PointWriter:
         If the first point were lost, its remaining parts would look like those of an abandoned attempt. This part shows
         that the point did exist.
         """
-        name = self._next_name(first.epoch)
+        name = self._order.next_name(first.epoch)
         key = name.part_key(self._tiering.cluster_id, self._config.broker_id)
         await put_verified(self._tiering.store, key, encode_part(name, first, {}, {}))
 
-    async def _delete_older_points(self, stored: PointName) -> None:
+    async def _delete_older_points(self, stored: PointName, *, is_complete: bool) -> None:
+        """Delete the lower points and tails. Unless `is_complete`, those tails may have records that nothing else has."""
         try:
             await collect_points(self._tiering.store, self._tiering.cluster_id, stored)
+            await self._tail_collector.collect(stored, is_complete=is_complete)
         except ObjectStoreError as error:
-            logger.warning("cannot delete older restore points; the next point retries: %s", error)
+            logger.warning("cannot delete older restore points or tails; the next point retries: %s", error)
 
-    async def _annotate(
-        self, epoch: int, *, if_name: tuple[int, ...] | None = None, **changes: Any
-    ) -> PointState:
-        """Change fields of the annotation, and return it. Raises AttemptError if a successor has written it.
-
-        With `if_name`, nothing changes unless that point is still the announced one.
-        """
-
-        async def attempt() -> PointState:
-            obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
-            former = points_of(ClusterState.from_object(obj))
-            if former.epoch > epoch:
-                raise AttemptError("another broker takes the points now")
-            points = former._replace(epoch=epoch, **changes)
-            is_expected_point = if_name is None or if_name == former.name
-            if points != former and is_expected_point:
-                await swap_annotation(
-                    self._store, CLUSTER_STATE, obj, ANNOTATION_RESTORE_POINT, to_annotation(points)
-                )
-            return points
-
-        return await retry_on_conflict(attempt)
+    async def _annotate(self, epoch: int, **changes: Any) -> PointState:
+        return await annotate(self._store, self._view.cluster_name, epoch, **changes)

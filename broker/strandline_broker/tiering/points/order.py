@@ -1,0 +1,32 @@
+"""Names the writer's attempts, and makes restore points and tails take their cuts in turn (docs/design/tails.md)."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from strandline_tiered.formats.keys import PointName
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+class AttemptOrder:
+    """One broker's counter of names. An attempt with a higher name has a later cut, whatever its kind."""
+
+    def __init__(self) -> None:
+        self.sequence = 0
+        """The sequence of the last name."""
+        self._cutting = asyncio.Lock()
+
+    def next_name(self, epoch: int) -> PointName:
+        """Return a new name, for an object that needs no cut."""
+        self.sequence += 1
+        return PointName(epoch, self.sequence)
+
+    @asynccontextmanager
+    async def turn_to_cut(self, epoch: int) -> AsyncIterator[PointName]:
+        """Wait until no other attempt is before Release, and yield the name of the attempt that the block cuts."""
+        async with self._cutting:
+            yield self.next_name(epoch)

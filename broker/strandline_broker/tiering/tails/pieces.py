@@ -1,0 +1,136 @@
+"""Reads the batches that one partition adds to a tail, and verifies them (docs/design/tails.md#taking-a-tail).
+
+The leader keeps no state about tails, so it first checks that its log continues the previous tail. It then reads the
+records up to the cut as *pieces*. Pieces are small, so the event loop can verify each one without delaying requests, and
+no thread competes for the GIL.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import DecodeError, KafkaError
+from strandline_broker.replica.remote import RemoteError
+from strandline_broker.tiering.points.messages import AttemptError, ChainEndedError
+from strandline_broker.wire.batch import MAGIC, crc_ok, iter_batches
+from strandline_tiered.formats.epochs import NO_EPOCH
+from strandline_tiered.tails.batches import Piece
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.wire.batch import BatchHeader
+    from strandline_tiered.formats.log_ends import LogEnd
+    from strandline_tiered.formats.restore_point import PartitionId
+
+PIECE_BYTES = 256 << 10
+"""The size of one read. Only a single batch makes a piece larger."""
+
+
+def check_continuation(partition: Partition, previous: LogEnd, end: LogEnd) -> None:
+    """Raise ChainEndedError unless a log that is cut at `end` still has the history that ended at `previous`."""
+    if end.offset < previous.offset:
+        raise ChainEndedError(
+            f"{_label(partition)} ends at offset {end.offset}, but the last tail ends at {previous.offset}"
+        )
+    # If no earlier record is left, a restore drops all that earlier tails have of this partition.
+    if end.log_start < previous.offset:
+        _check_epoch(partition, previous)
+        _check_removals(partition, previous)
+
+
+def _check_epoch(partition: Partition, previous: LogEnd) -> None:
+    if partition.log.epochs.epoch_of(previous.offset - 1) != previous.epoch:
+        raise ChainEndedError(
+            f"an election has replaced records of {_label(partition)} that the last tail has"
+        )
+
+
+def _check_removals(partition: Partition, previous: LogEnd) -> None:
+    if partition.log.compaction.offsets.removed_below > previous.offset:
+        raise ChainEndedError(
+            f"compaction has removed a tombstone or marker from {_label(partition)} before a tail had it"
+        )
+
+
+def _label(partition: Partition) -> str:
+    return f"{partition.topic}-{partition.index}"
+
+
+class PieceReader:
+    """Reads a partition from the previous end or the log start to the cut. Call `check_continuation` first."""
+
+    def __init__(self, key: PartitionId, partition: Partition, previous: LogEnd, end: LogEnd) -> None:
+        self._key = key
+        self._partition = partition
+        self._previous = previous
+        self._end = end
+        self._removals = partition.log.compaction.offsets.removals
+        # The next offset to read, and the leader epoch of the record before it.
+        self._offset = max(previous.offset, end.log_start)
+        self._epoch = previous.epoch if end.log_start < previous.offset else NO_EPOCH
+        self.batch_count = 0
+        """The number of batches in the last piece."""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the pieces have reached the cut."""
+        return self._offset >= self._end.offset
+
+    async def read(self) -> Piece:
+        """Return the next piece. Raises AttemptError."""
+        try:
+            piece = self._verify(await self._read_batches())
+        except (KafkaError, RemoteError, DecodeError, OSError) as error:
+            raise AttemptError(
+                f"it cannot read {_label(self._partition)} from offset {self._offset}: {error}"
+            ) from error
+        self._check_cleaner()
+        return piece
+
+    async def _read_batches(self) -> bytes:
+        log, tier = self._partition.log, self._partition.tier
+        if tier is not None and self._offset < log.start_offset:
+            return bytes(await tier.loaded().read(self._offset, PIECE_BYTES))
+        file_range = await log.read_for_task(self._offset, PIECE_BYTES, self._end.offset)
+        return file_range.read() if file_range is not None else b""
+
+    def _verify(self, data: bytes) -> Piece:
+        """Return the batches below the cut as a piece, and move past them. Raises DecodeError."""
+        start_offset, previous_epoch = self._offset, self._epoch
+        view = memoryview(data)
+        size = self.batch_count = 0
+        for position, header in iter_batches(view):
+            if self.is_done:
+                break
+            size = position + header.size
+            if header.magic != MAGIC or not crc_ok(view[position:size]):
+                raise DecodeError("a batch does not match its checksum")
+            self._check_position(header)
+            start_offset = min(start_offset, header.base_offset)
+            self._offset, self._epoch = header.next_offset, header.leader_epoch
+            self.batch_count += 1
+        if not size:
+            raise DecodeError("no whole batch is there")
+        return Piece(self._key, start_offset, self._offset, previous_epoch, data[:size])
+
+    def _check_position(self, header: BatchHeader) -> None:
+        """Check the offsets and the leader epoch of the next batch, which its checksum does not cover."""
+        log = self._partition.log
+        # DeleteRecords can put the log start within a batch. Only compaction leaves gaps, also in offloaded records.
+        lowest = self._previous.offset if self._offset == self._end.log_start else self._offset
+        highest = max(self._offset, log.compaction.offsets.compacted_below, log.start_offset)
+        is_in_place = (
+            lowest <= header.base_offset <= highest and self._offset < header.next_offset <= self._end.offset
+        )
+        if not is_in_place or not self._epoch <= header.leader_epoch <= self._partition.leader_epoch:
+            raise DecodeError(
+                f"the next batch has the offsets {header.base_offset} to {header.last_offset} "
+                f"and the leader epoch {header.leader_epoch}"
+            )
+
+    def _check_cleaner(self) -> None:
+        """Raise AttemptError if an earlier piece may have a value whose tombstone the cleaner has removed since."""
+        offsets = self._partition.log.compaction.offsets
+        first_offset = max(self._previous.offset, self._end.log_start)
+        if offsets.removals != self._removals and offsets.removed_below > first_offset:
+            raise AttemptError(f"{_label(self._partition)} was compacted while it was read")
