@@ -472,7 +472,7 @@ async def many_partitions_during_a_rolling_restart(directory):
         await cluster.create("t", partitions=40)
         for index in range(40):
             await cluster.write("t", b"0", index=index)
-        times, take, attempts = {}, Spares.take, cluster.writer.points.writer._sequence
+        times, take, attempts = {}, Spares.take, cluster.writer.points.writer._order.sequence
 
         async def note(step, _):
             times.setdefault(step, now())
