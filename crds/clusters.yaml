@@ -1148,14 +1148,15 @@ spec:
                       maxLength: 36
                     recoveryTarget:
                       description: >-
-                        Point returns to the source's last restore point, where every transaction is whole. Newest, the
+                        Point returns to the source's last restore point or tail, where every transaction is whole. Newest, the
                         default without asOf, restores everything that was uploaded, which may split transactions.
                       type: string
                       enum: [Point, Newest]
                     pointTime:
                       description: >-
-                        Return to the restore point of this time instead of the last one. A stalled restore names the time if
-                        the bucket has such a point. It needs recoveryTarget Point. Remove it after the restore.
+                        Return to the restore point or tail of this time instead of the last one. With a point's time, no tail
+                        is restored. A stalled restore names the time if the bucket has such a point. It needs recoveryTarget
+                        Point. Remove it after the restore.
                       type: string
                       format: date-time
                       pattern: ^\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)$
@@ -2324,9 +2325,18 @@ spec:
                       type: object
                       properties:
                         time:
-                          description: Every transaction that was committed before this time is restored.
+                          description: >-
+                            Every transaction that was committed before this time is restored. With tails, it is the time of
+                            the last one.
                           type: string
                           format: date-time
+                        baseTime:
+                          description: The time of the restore point that the tails continue. It is absent without tails.
+                          type: string
+                          format: date-time
+                        tails:
+                          description: The number of tails that were restored after the point. It is absent without tails.
+                          type: integer
                         offsetsLeftBehind:
                           description: Uploaded records and transaction markers after the point, which only the source's prefix has.
                           type: integer
@@ -2352,6 +2362,12 @@ spec:
                       format: date-time
                     lastUploadTime:
                       description: Nothing was uploaded after this time. A leader change or a restart also advances it.
+                      type: string
+                      format: date-time
+                    tailTime:
+                      description: >-
+                        Every record that was acknowledged before this time is restored, except in topics that tails do not
+                        cover. It is absent without tails.
                       type: string
                       format: date-time
                     newestRecordTime:
@@ -2457,11 +2473,17 @@ spec:
                   type: object
                   properties:
                     time:
-                      description: The time to which a restore with the recovery target Point returns.
+                      description: >-
+                        The time to which a restore with the recovery target Point returns. With tails, it returns to this
+                        time or later, because the field is renewed only once a minute.
                       type: string
                       format: date-time
                     intervalSeconds:
                       description: Time between two points.
+                      type: integer
+                      format: int64
+                    tailIntervalSeconds:
+                      description: Time between two tails. It is absent if the cluster takes none.
                       type: integer
                       format: int64
                     uncoveredCount:
@@ -2474,7 +2496,7 @@ spec:
                       items:
                         type: string
                     message:
-                      description: The same in words, and what keeps brokers from taking a new point.
+                      description: The same in words, and what keeps brokers from taking a new point or tail.
                       type: string
                 flush:
                   description: The newest flush. Every new value of the annotation strandline.io/flush requests one.

@@ -65,7 +65,8 @@ spec:
     credentialsSecret: {name: bucket-credentials}
   brokerConfig:
     default_replication_factor: 3 # the default too; setting it also rejects a scale-down below three brokers
-    tiering_restore_point_interval_ms: 300000 # a restore loses the records after the last restore point
+    tiering_restore_point_interval_ms: 300000 # the base of a restore; if tails stop, later records are lost
+    tiering_tail_interval_ms: 10000 # stores all new records every 10 s; a restore loses those after the last tail
     # From 0.5 MB/s on, these two pay off where traffic between zones is billed. Read their drawbacks in docs/guides/cost.md.
     # rack_subnets: us-east-1a=10.0.0.0/19,us-east-1b=10.0.32.0/19,us-east-1c=10.0.64.0/19 # consumers need no client.rack
     # replica_compression: "true" # compresses replication between zones

@@ -35,6 +35,7 @@ spec:
                     name: bucket-drill-keys
               resources:
                 # /tmp needs up to 4 GiB for segments in transit, and later the size of the compacted topics.
+                # If the cluster stores tails, request 4 GiB more.
                 requests: {cpu: 500m, memory: 1Gi, ephemeral-storage: 5Gi}
                 limits: {memory: 2Gi, ephemeral-storage: 20Gi}
               terminationMessagePolicy: FallbackToLogsOnError

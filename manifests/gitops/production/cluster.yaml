@@ -63,7 +63,8 @@ spec:
     credentialsSecret: {name: bucket-credentials}
   brokerConfig:
     default_replication_factor: 3 # the default too; setting it also rejects a scale-down below three brokers
-    tiering_restore_point_interval_ms: 300000 # a restore loses the records after the last restore point
+    tiering_restore_point_interval_ms: 300000 # the base of a restore; if tails stop, later records are lost
+    tiering_tail_interval_ms: 10000 # stores all new records every 10 s; a restore loses those after the last tail
   # If the namespace is lost, this manifest restores the cluster from the bucket.
   bootstrap:
     fromBucket: IfPresent # after the first start, set Required, so that a mistyped prefix cannot cause an empty start

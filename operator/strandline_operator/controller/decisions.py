@@ -63,7 +63,7 @@ from strandline_operator.controller.brokers.scaling import decide_scaling
 from strandline_operator.controller.brokers.shared_racks import broker_racks, lacks_racks, shared_racks
 from strandline_operator.controller.bucket import restore
 from strandline_operator.controller.bucket.flush import flush_status
-from strandline_operator.controller.bucket.restore_points import point_status
+from strandline_operator.controller.bucket.restore_points import has_tails, point_status
 from strandline_operator.controller.rollback import hold, lost_topics, topic_hold
 from strandline_operator.controller.rollback.recovery import (
     begin_recovery,
@@ -642,6 +642,7 @@ def _shared_inputs(world: World) -> object:
         broker_racks(world),
         world.format_version,
         bool(world.leases),
+        has_tails(world),
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
         world.recovery,

@@ -2,7 +2,7 @@
 
 A setting may have its name from `docs/reference/broker-settings.md`, or Kafka's name. It is rejected in three cases:
 
-- The broker's own parser rejects the name or the value.
+- The broker rejects the name or the value, or would reject the tails' interval together with that of restore points.
 - The Cluster has a dedicated field for it (`CLUSTER_FIELDS`). For example, listeners belong in `spec.listeners`.
 - The operator manages it (`OPERATOR_SETTINGS`), as it does the data directory and the paths of mounted Secrets.
 
@@ -15,8 +15,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from strandline_broker.config.broker import parse_setting
+from strandline_broker.config.broker import TieringConfig, parse_setting
 
+TAIL_INTERVAL: Final = "tiering_tail_interval_ms"
 CLUSTER_FIELDS: Final = {
     "flush": "spec.flush",
     "listeners": "spec.listeners",
@@ -93,4 +94,15 @@ def chosen_settings(spec: Mapping[str, Any]) -> ChosenSettings:
             problems.append(f"{name}: the operator manages this setting; remove it")
         else:
             settings[key] = parsed
+    try:
+        _check_tail_interval(settings)
+    except ValueError as error:
+        problems.append(str(error))
+        del settings[TAIL_INTERVAL]
     return ChosenSettings(settings, tuple(problems))
+
+
+def _check_tail_interval(settings: Mapping[str, Any]) -> None:
+    """Raise ValueError if a broker would not start with this interval between tails."""
+    names = (TAIL_INTERVAL, "tiering_restore_point_interval_ms")
+    TieringConfig(**{name: settings[name] for name in names if name in settings}).check_tiering()

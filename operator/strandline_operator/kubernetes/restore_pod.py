@@ -23,6 +23,7 @@ from strandline_cluster.model import GROUP, LABEL_CLUSTER, MALFORMED, Object
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
+from strandline_operator.kubernetes.chosen_settings import TAIL_INTERVAL, chosen_settings
 
 # The restore pod has the Cluster's name in this label, instead of in the label that brokers have.
 LABEL_RESTORES: Final = f"{GROUP}/restores"
@@ -33,6 +34,8 @@ _REQUIRED_TERMS: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 _EPHEMERAL_STORAGE: Final = "ephemeral-storage"
 # The temporary files of a restore (`strandline_tiered.restore.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
 STORAGE_REQUEST: Final = "5Gi"
+# A restore also downloads the tails (`strandline_tiered.tails.chain.MAX_CHAIN_BYTES`).
+STORAGE_REQUEST_WITH_TAILS: Final = "9Gi"
 
 
 def restore_set_name(cluster: str) -> str:
@@ -91,6 +94,7 @@ def _pod_spec(
         _restore_command(blueprint.name, bootstrap, source_volumes),
         source_volumes,
     )
+    container["resources"] = _with_storage(container["resources"], _storage_request(blueprint))
     init_containers = [
         _without_mounts(init_container, dropped_volumes)
         for init_container in broker_spec.get("initContainers", ())
@@ -170,13 +174,18 @@ def _restore_container(broker: Object, command: list[str], source_volumes: dict[
     # go to the emptyDir that replaces the data volume.
     environment = [variable for variable in container["env"] if variable["name"] != "TMPDIR"]
     container["env"] = [*environment, {"name": "TMPDIR", "value": objects.VOLUME_DIRECTORY}]
-    container["resources"] = _with_storage(container["resources"])
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
     return container
 
 
-def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
-    """Return the brokers' resources with at least `STORAGE_REQUEST` of ephemeral storage.
+def _storage_request(blueprint: Blueprint) -> str:
+    """Return the scratch space for the restore. The operator reads no bucket, so the source is taken to be alike."""
+    has_tails = chosen_settings(blueprint.cluster.spec).settings.get(TAIL_INTERVAL, 0) > 0
+    return STORAGE_REQUEST_WITH_TAILS if has_tails else STORAGE_REQUEST
+
+
+def _with_storage(resources: dict[str, Any], minimum: str) -> dict[str, Any]:
+    """Return the brokers' resources with at least `minimum` of ephemeral storage.
 
     The emptyDir counts as ephemeral storage, and the kubelet could evict the pod repeatedly for using more than it has
     requested. A limit is raised too, but none is added.
@@ -184,9 +193,7 @@ def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
 
     def with_enough_storage(amounts: dict[str, Any]) -> dict[str, Any]:
         return amounts | {
-            _EPHEMERAL_STORAGE: max(
-                STORAGE_REQUEST, str(amounts.get(_EPHEMERAL_STORAGE, 0)), key=parse_quantity
-            )
+            _EPHEMERAL_STORAGE: max(minimum, str(amounts.get(_EPHEMERAL_STORAGE, 0)), key=parse_quantity)
         }
 
     limits = resources.get("limits") or {}

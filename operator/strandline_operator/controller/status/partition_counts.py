@@ -176,8 +176,11 @@ def _count_in_sync(state: PartitionState, live: Live) -> int:
     )
 
 
-def partition_problems(counts: Counts) -> list[Problem]:
-    """Return the problems of a topic or cluster that follow from its partitions."""
+def partition_problems(counts: Counts, *, has_tails: bool = False) -> list[Problem]:
+    """Return the problems of a topic or cluster that follow from its partitions.
+
+    `has_tails` tells whether the cluster stores tails, which may have the records that all replicas have lost.
+    """
 
     def describe(names: Sequence[str], what: str) -> str:
         return f"{len(names)} of {counts.partitions} partitions {what}: {first_names(names)}"
@@ -190,6 +193,12 @@ def partition_problems(counts: Counts) -> list[Problem]:
             subject = "they" if counts.awaiting_broker == len(counts.offline) else "some"
             offline += f"; {subject} come back when a broker with an in-sync replica does"
         sentences.append(offline)
+    if has_tails and (counts.replaced or counts.incidents):
+        # An unclean election returns to the partition's manifest, and the next restore point deletes the tails.
+        sentences.append(
+            "Tails in the bucket may have the lost records, and are deleted once you continue without them, or after "
+            "24 hours: first restore a second cluster from the bucket, with recoveryTarget Newest"
+        )
     if counts.replaced:
         sentences.append(
             f"All in-sync replicas of {first_names(counts.replaced)} have lost records: set "

@@ -25,6 +25,7 @@ from strandline_operator.controller.brokers import suspension
 from strandline_operator.controller.brokers.reassignments import factor_overrides, progress
 from strandline_operator.controller.bucket import restore
 from strandline_operator.controller.bucket.restore_as_of import unapplied_problems
+from strandline_operator.controller.bucket.restore_points import has_tails
 from strandline_operator.controller.rollback import lost_topics
 from strandline_operator.controller.status import health
 from strandline_operator.controller.status.bucket_conditions import (
@@ -67,7 +68,7 @@ def topic_status(
     elif sets is not None and sets.head.slice_index == 0:
         # The first PartitionSet is created last, so the creation of the topic is complete.
         counts = count(sets, world, factor)
-        all_problems += partition_problems(counts)
+        all_problems += partition_problems(counts, has_tails=has_tails(world))
         all_problems += topic_problems(topic.topic_name, world.tier_problems.get(sets.topic_id, ()))
         status |= _health_fields(world, topic, sets)
         all_problems += health.entry_problems(status.get("problems", ()))
@@ -133,7 +134,8 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
     missing = set(range(cluster.replicas)).difference(world.live_by_id)
     planned = _planned_absences(world, missing, others)
     problems = [_soften_if_planned(problem, planned) for problem in others]
-    problems += [*partition_problems(counts), *bucket_problems(world), *_access_problems(world)]
+    problems += partition_problems(counts, has_tails=has_tails(world))
+    problems += [*bucket_problems(world), *_access_problems(world)]
     entries = cluster_entries(world)
     problems += [
         *health.entry_problems(entries),

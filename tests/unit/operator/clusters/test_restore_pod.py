@@ -21,6 +21,7 @@ from strandline_cluster.validation.quantity import format_time, parse_quantity
 from strandline_operator.clusters.restore import restore_pod_problems
 from strandline_operator.kubernetes.restore_pod import restore_children
 from strandline_tiered.restore.spool import SPOOL_BYTES
+from strandline_tiered.tails.chain import MAX_CHAIN_BYTES
 
 pytestmark = run_with(asyncio.run)
 
@@ -120,6 +121,16 @@ def test_the_restore_pod_requests_room_for_its_temporary_files(given, expected):
     (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
     assert container["resources"] == expected
     assert parse_quantity(expected["requests"][STORAGE]) > SPOOL_BYTES
+
+
+@pytest.mark.parametrize(("interval", "expected"), [("10s", "9Gi"), (0, "5Gi")])
+def test_the_restore_pod_also_requests_room_for_tails(interval, expected):
+    blueprint = blueprint_of_spec(
+        {"tiering": TIERING, "brokerConfig": {"tiering.tail.interval.ms": interval}}
+    )
+    (container,) = restore_children(blueprint, with_pod=True)[-1]["spec"]["template"]["spec"]["containers"]
+    assert container["resources"]["requests"][STORAGE] == expected
+    assert (parse_quantity(expected) > SPOOL_BYTES + MAX_CHAIN_BYTES) == bool(interval)
 
 
 def test_an_earlier_time_is_an_option_that_older_images_reject():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
+import pytest
 import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
@@ -44,6 +45,29 @@ def test_invalid_broker_settings_are_omitted_and_reported() -> None:
     (problem,) = outside_problems(blueprint_of_spec({"brokerConfig": wrong}), ())
     assert problem.effect.is_stalled
     assert not problem.effect.is_unready, "brokers run as before"
+
+
+def test_brokers_get_the_settings_of_tails() -> None:
+    spec = {"brokerConfig": {"tiering_tail_interval_ms": "10s", "tiering_tail_span_ms": "1h"}}
+    assert chosen_settings(spec) == (
+        {"tiering_tail_interval_ms": 10_000, "tiering_tail_span_ms": 3_600_000},
+        (),
+    )
+
+
+@pytest.mark.parametrize(
+    ("interval_ms", "point_interval_ms", "advice"),
+    [(10, 300_000, "10 is below 1000"), (10_000, 0, "remove one of the two settings")],
+)
+def test_a_tail_interval_that_would_stop_the_brokers_is_omitted(
+    interval_ms, point_interval_ms, advice
+) -> None:
+    others = {"tiering_restore_point_interval_ms": point_interval_ms}
+    settings, (problem,) = chosen_settings(
+        {"brokerConfig": {"tiering_tail_interval_ms": interval_ms, **others}}
+    )
+    assert settings == others
+    assert advice in problem
 
 
 def test_the_operator_decides_about_files_and_listeners() -> None:
