@@ -11,6 +11,7 @@ A bucket can hold several clusters, each under its id. The commands mention the 
     topic manifest   a topic's partition count, replication factor and configuration
     snapshot         the committed group offsets of one partition of `__consumer_offsets`
     inventory        a broker's list of the objects that must exist
+    tail             the records and offsets that a cluster has received since its restore point or its previous tail
 
 docs/formats.md has their keys and contents.
 """
@@ -19,14 +20,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 import click
 
 from strandline_cli.commands import tier_flush, tier_restore
-from strandline_cli.commands.tier_as_of import as_of_option, history_findings, opened_as_of
+from strandline_cli.commands.tier_as_of import as_of_option, describe_chain, history_findings, opened_as_of
 from strandline_cli.commands.tier_bootstrap import bootstrap
 from strandline_cli.commands.tier_bucket import bucket_options, encryption_options
 from strandline_cli.commands.tier_drill import drill
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from strandline_tiered.reading.inspection import PartitionOverview, TopicOverview
+    from strandline_tiered.reading.tail_check import ChainOverview
     from strandline_tiered.reading.verify import Finding, Totals
     from strandline_tiered.restore.lineage import StoredCluster
 
@@ -71,6 +73,15 @@ _cluster_option = click.option(
 )
 _topic_option = click.option("--topic", metavar="NAME", help="Only this topic.")
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+class _BucketContents(NamedTuple):
+    """What `ls` shows."""
+
+    topics: list[TopicOverview]
+    clusters: list[StoredCluster]
+    chains: dict[UUID, ChainOverview]
+    """The tails of the clusters that take tails, by cluster id."""
 
 
 @click.group(cls=Commands)
@@ -99,25 +110,33 @@ def list_bucket(
     output: str,
     as_json: bool,
 ) -> None:
-    """List the clusters, topics and partitions in the bucket, with their offsets, sizes and times."""
+    """List the clusters, topics and partitions in the bucket, with their offsets, sizes and times.
+
+    If a cluster stores tails, its heading shows the time up to which they reach, unless you pass --topic. The
+    partitions' offsets do not include the tails.
+    """
     from strandline_cli.restore.source import describe
     from strandline_tiered.reading.inspection import read_overview
+    from strandline_tiered.reading.tail_check import check_tails
     from strandline_tiered.restore.cluster_catalog import read_stored_cluster
 
-    async def read() -> tuple[list[TopicOverview], list[StoredCluster]]:
+    async def read() -> _BucketContents:
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
             store = view.store
             topics = await read_overview(store, cluster_id=cluster_id, topic=topic)
             cluster_ids = sorted({overview.keys.cluster_id for overview in topics})
             clusters = [await read_stored_cluster(store, stored_id) for stored_id in cluster_ids]
-            return topics, clusters
+            if topic is not None:
+                return _BucketContents(topics, clusters, {})  # Tails belong to the whole cluster.
+            chains = [await check_tails(store, stored_id) for stored_id in cluster_ids]
+            return _BucketContents(topics, clusters, {chain.cluster_id: chain for chain in chains if chain})
 
-    topics, clusters = asyncio.run(read())
+    topics, clusters, chains = asyncio.run(read())
     # Several clusters can have a topic of the same name, which `-o name` prints only once.
     names = dict.fromkeys(f"topic/{overview.keys.topic}" for overview in topics)
-    if print_object(JSON if as_json else output, overview_object(topics), names):
+    if print_object(JSON if as_json else output, overview_object(topics, chains), names):
         return
-    for line in overview_lines(topics):
+    for line in overview_lines(topics, chains):
         click.echo(line)
     if len(clusters) > 1:
         click.echo(
@@ -132,7 +151,7 @@ def list_bucket(
 @_cluster_option
 @_topic_option
 @as_of_option
-@click.option("--deep", is_flag=True, help="Read every segment; check every block and every batch.")
+@click.option("--deep", is_flag=True, help="Read every segment and tail; check every block and every batch.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON lines: the findings, then the totals.")
 def verify(
     choice: BucketChoice,
@@ -144,10 +163,10 @@ def verify(
 ) -> None:
     """Check that the bucket has all its objects, and that they are intact. Exits with 1 if any is damaged.
 
-    Every partition manifest, page, topic manifest, snapshot of group offsets and restore point is read. For
-    segments, only the size and footer are checked unless you pass --deep. Unreferenced objects are listed but
-    are not damage, because leaders upload segments before publishing them. It is safe to run this while brokers
-    are running.
+    Every partition manifest, page, topic manifest, snapshot of group offsets and restore point is read. Unless you
+    pass --deep, only the size and footer of segments are checked, and only the sizes of the objects of tails.
+    Unreferenced objects are listed but are not damage, because leaders upload segments before publishing them.
+    It is safe to run this while brokers are running.
 
     An object that a broker's inventory names must exist, and a running cluster's restore point must not be overdue.
     With --as-of, each cluster must also have a restore point and a cluster record of that time.
@@ -178,6 +197,8 @@ def verify(
 
         _print_json_line(asdict(totals))
     else:
+        for chain in totals.chains:
+            click.echo(f"cluster {chain.cluster_id} has {describe_chain(chain)}")
         click.echo(
             f"{plural(totals.topics, 'topic')}, {plural(totals.partitions, 'partition')}: "
             f"{plural(totals.manifests, 'partition manifest')}, {plural(totals.pages, 'page')}, "
@@ -253,13 +274,14 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
 @click.option(
     "--recovery-target",
     type=click.Choice(["point", "newest"], case_sensitive=False),
-    help="point returns to the last restore point, where transactions are whole. newest restores all uploads. "
-    "Default: newest, or point with --as-of or --point-time.",
+    help="point returns to the last restore point or tail, where transactions are whole. newest restores all "
+    "uploads. Default: newest, or point with --as-of or --point-time.",
 )
 @click.option(
     "--point-time",
     metavar="TIME",
-    help="Return to the restore point of this time instead of the last one. A failed restore names the time.",
+    help="Return to the restore point or tail of this time instead of the last one. With a point's time, no tail is "
+    "restored. A failed restore names the time.",
 )
 @click.option(
     "--allow-gaps",
@@ -352,13 +374,15 @@ def _print_json_line(value: Any) -> None:
 # -- output of `ls` -----------------------------------------------------------------------------------------------------
 
 
-def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
+def overview_lines(topics: Sequence[TopicOverview], chains: Mapping[UUID, ChainOverview]) -> Iterator[str]:
     """Yield the text listing of a bucket, grouped by cluster."""
     cluster = None
     for topic in topics:
         if topic.keys.cluster_id != cluster:
             cluster = topic.keys.cluster_id
             yield f"cluster {cluster}"
+            if cluster in chains:
+                yield from _chain_lines(chains[cluster])
         yield ""
         yield f"topic {topic.keys.topic} ({topic.keys.topic_id}): {_topic_state(topic)}"
         # An entry with `offsets` is a snapshot of group offsets, not a partition's log.
@@ -371,6 +395,12 @@ def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
         for partition in topic.partitions:
             if partition.problem:
                 yield f"partition {partition.partition}: {partition.manifest} cannot be read: {partition.problem}"
+
+
+def _chain_lines(chain: ChainOverview) -> Iterator[str]:
+    yield describe_chain(chain)
+    if chain.problem:
+        yield f"later tails cannot be used: {chain.problem}"
 
 
 def _topic_state(topic: TopicOverview) -> str:
@@ -411,16 +441,32 @@ def _claimed_epochs(partition: PartitionOverview) -> str:
     return ",".join(map(str, partition.claims)) or "-"
 
 
-def overview_object(topics: Iterable[TopicOverview]) -> dict[str, Any]:
+def overview_object(topics: Iterable[TopicOverview], chains: Mapping[UUID, ChainOverview]) -> dict[str, Any]:
     """Return the listing of a bucket for JSON and YAML output."""
-    clusters: dict[str, list[dict[str, Any]]] = {}
+    clusters: dict[UUID, list[dict[str, Any]]] = {}
     for topic in topics:
-        clusters.setdefault(str(topic.keys.cluster_id), []).append(_topic_object(topic))
+        clusters.setdefault(topic.keys.cluster_id, []).append(_topic_object(topic))
     return {
         "clusters": [
-            {"clusterId": cluster_id, "topics": topic_objects}
+            {
+                "clusterId": str(cluster_id),
+                "topics": topic_objects,
+                "tails": _chain_object(chains.get(cluster_id)),
+            }
             for cluster_id, topic_objects in sorted(clusters.items())
         ]
+    }
+
+
+def _chain_object(chain: ChainOverview | None) -> dict[str, Any] | None:
+    if chain is None:
+        return None
+    return {
+        "pointAtMs": chain.point_at_ms,
+        "restorableAtMs": chain.restorable_at_ms,
+        "count": chain.tails,
+        "bytes": chain.size,
+        "problem": chain.problem,
     }
 
 

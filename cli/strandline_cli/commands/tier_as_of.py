@@ -21,15 +21,17 @@ from uuid import UUID
 
 import click
 
+from strandline_cli.output import plural
 from strandline_cli.restore.as_of import Past
 from strandline_cli.restore.source import StalledError
 from strandline_cli.restore.target import read_source
 from strandline_cli.store.bucket import BucketChoice, opened
 from strandline_cluster.bucket.restore_status import RecoveryTarget
-from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time
+from strandline_cluster.validation.quantity import MAX_TIME_MS, format_time, size
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import root_prefix
 from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.reading.tail_check import ChainOverview, check_tails
 from strandline_tiered.reading.verify import Finding
 from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.stores.object_store import ObjectStore
@@ -76,8 +78,8 @@ async def opened_as_of(
     """Open the bucket, and yield it as it was at `as_of_ms`, or as it is now if that is None.
 
     For an earlier time, the restore point of each cluster is also printed on standard error, because a restore would
-    return to that point and not to the exact time. `cluster_id` selects one cluster. Raises ClickException if the
-    bucket has no usable history for that time.
+    return to that point or its last tail, and not to the exact time. `cluster_id` selects one cluster. Raises
+    ClickException if the bucket has no usable history for that time.
     """
     async with opened(choice) as present:
         if as_of_ms is None:
@@ -116,7 +118,16 @@ async def _describe_point(store: ObjectStore, cluster_id: UUID) -> str:
     # A cluster that stops taking points stores a withdrawn point, which covers nothing.
     if point is None or point.withdrawn:
         return "no restore point"
-    return f"the restore point of {format_time(point.taken_at_ms)}"
+    chain = await check_tails(store, cluster_id)
+    return describe_chain(chain) if chain else f"the restore point of {format_time(point.taken_at_ms)}"
+
+
+def describe_chain(chain: ChainOverview) -> str:
+    """Name a restore point, and the time up to which its tails reach."""
+    point = f"the restore point of {format_time(chain.point_at_ms)}"
+    if not chain.tails:
+        return f"{point}, and no usable tail after it"
+    return f"{point}, and {plural(chain.tails, 'tail')} ({size(chain.size)}) up to {format_time(chain.restorable_at_ms)}"
 
 
 async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIterator[Finding]:

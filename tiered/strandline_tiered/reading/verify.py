@@ -2,7 +2,7 @@
 
 The objects of a bucket refer to each other, and the check follows these references. A manifest names segment objects
 and pages. A restore point names a manifest and an end offset for each partition. Its manifests may be older than the
-newest ones.
+newest ones. `tail_check` checks the tails that continue the point.
 
 Verification only reads and needs no broker, but brokers may run meanwhile. A leader deletes objects that its newest
 manifest no longer needs, which looks like damage to a check of an older manifest. An apparent problem is therefore
@@ -31,6 +31,7 @@ from strandline_tiered.formats.keys import (
     SegmentName,
     TopicKeys,
     points_prefix,
+    tails_prefix,
 )
 from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
 from strandline_tiered.formats.restore_point import Point, load_newest_point, load_parts
@@ -45,6 +46,7 @@ from strandline_tiered.reading.inspection import (
 )
 from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.reading.segment_check import MakeLogCheck, WrongIndex, check_deeply, check_segment
+from strandline_tiered.reading.tail_check import ChainOverview, check_tails
 from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
@@ -78,6 +80,8 @@ class Totals:
     unreferenced: int = 0
     """The number of segments and pages that their partition's newest manifest does not list. They are not damage."""
     damaged: int = 0
+    chains: list[ChainOverview] = field(default_factory=list)
+    """The usable tails of each cluster that takes tails."""
 
 
 @dataclass(slots=True)
@@ -132,6 +136,7 @@ class Verifier:
         if topic is None:
             for listed_cluster_id in sorted(self._cluster_ids):
                 await self.check_point(listed_cluster_id)
+                await self._check_tails(listed_cluster_id)
         return self.totals
 
     async def _check(self, listing: Listing) -> None:
@@ -233,6 +238,22 @@ class Verifier:
         except FormatError:
             return False
         return manifest is not None and manifest.deleted_at_ms is not None
+
+    async def _check_tails(self, cluster_id: UUID) -> None:
+        """Check the tails after the point.
+
+        This is no part of `check_point`, because a broker retracts a point for which that method reports damage. A point
+        stays usable without its tails.
+        """
+        chain = await check_tails(self._store, cluster_id, self._log_check)
+        if chain is None:
+            return
+        self.totals.chains.append(chain)
+        if self._log_check is not None:
+            self.totals.bytes_read += chain.size
+        if chain.problem:
+            meaning = f"a restore cannot use the newest tails until the next restore point: {chain.problem}"
+            self.record(Finding(tails_prefix(cluster_id), meaning))
 
     # -- topics --------------------------------------------------------------------------------------------------------
 

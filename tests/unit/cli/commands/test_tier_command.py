@@ -17,6 +17,7 @@ from tests.harness.tiered.bucket_support import (
     put_topic,
     segment,
 )
+from tests.harness.tiered.stored_tails import name_of, piece, put_point, put_tail, time_of
 
 from strandline_cli.main import main
 from strandline_tiered.stores.directory_store import DirectoryStore
@@ -144,3 +145,46 @@ def test_scrub_reports_and_deletes_nothing(bucket: Path) -> None:
 def test_usage_errors_are_reported(arguments: tuple[str, ...], message: str) -> None:
     result = tier(*arguments)
     assert (result.exit_code, message in result.output) == (2, True), result.output
+
+
+@pytest.fixture
+def bucket_with_tails(bucket: Path) -> Path:
+    async def fill() -> None:
+        store = DirectoryStore(bucket)
+        await put_point(store, 7, 60)
+        await put_tail(store, 8, [piece(60, 70)])
+        await put_tail(store, 9, [piece(70, 80)])
+
+    asyncio.run(fill())
+    return bucket
+
+
+def test_ls_and_verify_show_the_time_of_the_last_tail(bucket_with_tails: Path) -> None:
+    where = ("--bucket", str(bucket_with_tails))
+    size = sum(path.stat().st_size for path in bucket_with_tails.rglob("*.batches"))
+    chain = f"the restore point of 2023-11-14T22:31:10Z, and 2 tails ({size / 1024:.1f} KiB) up to 2023-11-14T22:31:30Z"
+    assert tier("ls", *where).output.splitlines()[:2] == [f"cluster {OLD}", chain]
+    (cluster,) = json.loads(tier("ls", *where, "--json").output)["clusters"]
+    times = {"pointAtMs": time_of(7), "restorableAtMs": time_of(9)}
+    assert cluster["tails"] == {**times, "count": 2, "bytes": size, "problem": ""}
+    result = tier("verify", *where, "--deep")
+    assert result.exit_code == 0, result.output
+    assert result.output.splitlines()[-2] == f"cluster {OLD} has {chain}"
+    (verified,) = json.loads(tier("verify", *where, "--json").output.splitlines()[-1])["chains"]
+    assert (verified["cluster_id"], verified["restorable_at_ms"]) == (str(OLD), time_of(9))
+
+
+def test_ls_and_verify_name_the_object_that_breaks_the_chain(bucket_with_tails: Path) -> None:
+    key = name_of(8).batches_key(OLD, 0, 0)
+    (bucket_with_tails / key).unlink()
+    assert tier("ls", "--bucket", str(bucket_with_tails)).output.splitlines()[1:3] == [
+        "the restore point of 2023-11-14T22:31:10Z, and no usable tail after it",
+        f"later tails cannot be used: {key} is missing",
+    ]
+    result = tier("verify", "--bucket", str(bucket_with_tails))
+    assert result.exit_code == 1
+    assert f"{key} is missing" in result.output
+
+
+def test_scrub_does_not_take_tails_for_leftovers(bucket_with_tails: Path) -> None:
+    assert "/tails/" not in tier("scrub", "--bucket", str(bucket_with_tails), "--json").output

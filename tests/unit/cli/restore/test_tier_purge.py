@@ -17,7 +17,7 @@ from tests.virtual.memory_store import DatedCopy
 from strandline_cli.commands import tier_purge
 from strandline_cli.restore.copy import Copy
 from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, Lineage, encode_record
-from strandline_tiered.formats.keys import PURGE_MARK, ClaimName, RecordName, TopicKeys
+from strandline_tiered.formats.keys import PURGE_MARK, ClaimName, PointName, RecordName, TopicKeys
 from strandline_tiered.restore import purge, purge_guards
 from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.restore.lineage import predecessor
@@ -126,6 +126,17 @@ def test_only_execute_deletes_and_only_the_named_cluster(case, monkeypatch):
     assert bucket.purge("--execute", *options).exit_code == 0
     assert bucket.objects == {key: data for key, data in before.items() if key not in doomed}
     assert "has no objects of cluster" in bucket.purge("--execute", *options).stderr
+
+
+@pytest.mark.parametrize("key", [PointName(1, 8).tail_key(VICTIM), PointName(1, 8).batches_key(VICTIM, 2, 0)])
+def test_a_recent_tail_shows_that_the_cluster_runs_and_an_old_one_is_deleted(key):
+    bucket = superseded()
+    asyncio.run(bucket.put(key, ()))
+    assert bucket.purge("--execute").exit_code == 1
+    assert key in bucket.objects
+    bucket.modified_ms.clear()
+    assert bucket.purge("--execute").exit_code == 0
+    assert bucket.keys_of(VICTIM) == []
 
 
 def test_the_topics_that_the_successor_lacks_are_named():
