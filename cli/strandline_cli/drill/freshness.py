@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from strandline_broker.tiering.flush_progress import OPEN_TRANSACTION
 from strandline_broker.tiering.points.attempt import FOLLOWING, JUST_CREATED
-from strandline_broker.tiering.points.cuts import LEADER_CHANGED, NOT_SERVING
+from strandline_broker.tiering.points.frozen import LEADER_CHANGED, NOT_SERVING
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.target import matches_flush
 from strandline_cli.text import short_age
