@@ -2,7 +2,7 @@
 
 There is one partition, which can go offline. A writer's tail and point can overlap, any attempt can be abandoned, and a
 deposed writer finishes the attempts that it has cut. In every state, a restore must return every record that a stored
-tail has ever had. The chain is the one that the product's `chain_of` finds.
+tail has ever had. `chain_of` and `may_delete_tails` are the product's.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from uuid import UUID
 
 from tests.model.rollback.base import TupleWorld, named_mutant, with_item
 
+from strandline_broker.tiering.tails.collection import may_delete_tails
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.tails.chain import FoundTails, chain_of
 from strandline_tiered.tails.tail import TailHead
@@ -164,9 +165,10 @@ class World(TupleWorld):
         return now._replace(tails=frozenset(tail for tail in now.tails if tail.name > point.name))
 
     def _may_delete_tails(self, point: Point) -> bool:
-        if point.is_withdrawn:
-            return self.mutant == "collects-after-a-withdrawal"
-        return point.end is not None or self.mutant == "collects-despite-an-uncovered-partition"
+        mutant = (
+            "collects-after-a-withdrawal" if point.is_withdrawn else "collects-despite-an-uncovered-partition"
+        )
+        return may_delete_tails(is_complete=point.end is not None or self.mutant == mutant, age_ms=0)
 
     def problem(self, now: State) -> str:
         if now.point.end is None:

@@ -2,16 +2,21 @@
 
 There is one partition on brokers 0 and 1, which can move to broker 2. Broker 3 is the writer. Every view may lag for any
 time, and any broker except the assigned leader and the writer may miss an attempt. A stored tail must have every record
-that was acknowledged before its offsets were captured. See docs/design/tails.md#taking-a-tail.
+that was acknowledged before its offsets were captured. The digest and `may_skip_list` are the product's. See
+docs/design/tails.md#taking-a-tail.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
+from functools import cache
 from itertools import combinations
 from typing import NamedTuple
 
+from tests.harness.cluster.support import partition, partition_set, refs
 from tests.model.rollback.base import TupleWorld, named_mutant, with_item
+
+from strandline_broker.tiering.tails.leaders import _digest_of, may_skip_list
 
 ADDED, WRITER = 2, 3
 BROKERS = range(WRITER + 1)
@@ -121,18 +126,26 @@ class World(TupleWorld):
         digests = {broker_id: self._digest(now.versions[views[broker_id]]) for broker_id in broker_ids}
         own = now.view_of(WRITER) if self.mutant == "compares-with-a-later-view" else attempt.start
         replica_ids = () if self.mutant == "skips-a-replica" else attempt.start.replicas
-        return set(replica_ids) <= digests.keys() and set(digests.values()) == {self._digest(own)}
+        return may_skip_list(self._digest(own), digests, replica_ids)
 
-    def _digest(self, version: Version) -> Hashable:
+    def _digest(self, version: Version) -> str:
         if self.mutant == "digest-without-replicas":
-            version = version._replace(replicas=(0, 1))
-        return version._replace(isr=())
+            version = version._replace(replicas=Version().replicas)
+        return _product_digest(version)
 
     def problem(self, now: State) -> str:
         attempt = now.attempt
         if attempt is not None and attempt.is_stored and attempt.needs_record and not attempt.has_record:
             return "the tail lacks a record that was acknowledged before its offsets were captured"
         return ""
+
+
+@cache
+def _product_digest(version: Version) -> str:
+    state = partition(
+        *version.replicas, isr=refs(*version.isr), leader=version.leader, leader_epoch=version.leader_epoch
+    )
+    return str(_digest_of(partition_set(state)))
 
 
 def _controller_steps(now: State) -> Moves:
