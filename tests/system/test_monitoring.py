@@ -87,7 +87,8 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
     async with cluster(directory) as made:
         await configure(made)
         made.bucket = MemoryStore()
-        async with running(made, **FAST, tiering_restore_point_interval_ms=60_000) as broker:
+        intervals = {"tiering_restore_point_interval_ms": 60_000, "tiering_tail_interval_ms": 10_000}
+        async with running(made, **FAST, **intervals) as broker:
             await made.create_topic("t")
             await leads(broker, "t")
             await coordinates(broker)
@@ -99,7 +100,7 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
             await ConsumerMember("member").beat(client)
             await client.close()
             broker.expired_locks = lambda: {"workers": {("t", 0): ExpiredLocks(1, 1, 0, 30_000)}}
-            await until(lambda: points_of(broker.view.state).interval_ms)
+            await until(lambda: points_of(broker.view.state).tail_interval_ms)
             broker.transaction_watch.hanging = (HangingTransaction("t", UUID(int=1), 0, 7, 5, 9, 1000.0),)
             broker.slowness.peer_delays_s = lambda: {"1": 0.001}  # a single broker has no peer
             server = HttpServer(broker)

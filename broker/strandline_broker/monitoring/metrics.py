@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.keeper import BucketKeeper
+    from strandline_broker.tiering.tails.writer import TailReport
     from strandline_cluster.views.cache import ClusterCache
 
 _Source = TypeVar("_Source")
@@ -1095,14 +1096,15 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_unprotected_bytes",
         _GAUGE,
-        "Bytes of log that are not in the bucket yet.",
+        "Bytes of log that are not in uploaded segments yet. Tails may have them.",
         lambda tier: None if tier.not_loaded else tier.unprotected_bytes,
         "topic",
     ),
     _Row(
         "strandline_tier_unprotected_age_seconds",
         _GAUGE,
-        "Age of the oldest record that is not in the bucket yet. Absent if the topic has switched uploads off.",
+        "Age of the oldest record that is not in an uploaded segment yet. With tiering_tail_span_ms, it is at "
+        "most the age of the last announced tail. Absent if the topic has switched uploads off.",
         lambda tier: tier.unprotected_age_s if tier.should_copy else None,
         "topic",
     ),
@@ -1192,13 +1194,13 @@ _POINTS: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_restore_point_interval_seconds",
         _GAUGE,
-        "Interval between restore points.",
+        "Interval between restore points, which is tiering_tail_span_ms while tails replace them.",
         lambda broker: points_of(broker.view.state).interval_ms / 1000,
     ),
     _Row(
         "strandline_restore_point_hold_seconds",
         _GAUGE,
-        "How long this broker held commits for the last restore point.",
+        "How long this broker held commits for the last restore point or tail.",
         lambda broker: broker.transactions.commit_pause.last_s,
     ),
     _Row(
@@ -1206,6 +1208,32 @@ _POINTS: Final[tuple[_Row[Broker], ...]] = (
         _GAUGE,
         "Partitions that the newest restore point does not cover, without opted-out and mirrored ones.",
         lambda broker: points_of(broker.view.state).uncovered_count,
+    ),
+)
+
+# Read only from the broker that takes the tails.
+_TAILS: Final[tuple[_Row[TailReport], ...]] = (
+    _Row(
+        "strandline_tail_age_seconds",
+        _GAUGE,
+        "Age of the cluster's newest tail, or of its restore point if that is newer. Only the broker that takes the tails "
+        "has this metric and the others about tails.",
+        lambda tails: tails.age_s,
+    ),
+    _Row(
+        "strandline_tail_interval_seconds", _GAUGE, "Interval between tails.", lambda tails: tails.interval_s
+    ),
+    _Row(
+        "strandline_tail_chain_bytes",
+        _GAUGE,
+        "Bytes of the tails since the newest restore point, or 0 while tails wait for a point. The limit is 4 GiB.",
+        lambda tails: tails.chain_bytes,
+    ),
+    _Row(
+        "strandline_tails_too_large",
+        _GAUGE,
+        "1 while tails have stopped because of their size.",
+        lambda tails: int(tails.is_too_large),
     ),
 )
 
@@ -1408,6 +1436,9 @@ def begin_snapshot(broker: Broker) -> Snapshot:
         snapshot.keeper = _read(_KEEPER, broker.keeper)
         if points_of(broker.view.state).interval_ms:
             snapshot.keeper += _read(_POINTS, broker)
+    tails = broker.points.tails.report() if broker.points is not None else None
+    if tails is not None:
+        snapshot.keeper += _read(_TAILS, tails)
     for topic, _, _ in broker.replicas.unopened():
         snapshot.topics.setdefault(topic, TopicTotals()).failed += 1
     return snapshot

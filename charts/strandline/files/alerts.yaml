@@ -505,7 +505,7 @@ groups:
           severity: warning
         annotations:
           summary: "The newest restore point is {{ $value | humanizeDuration }} old"
-          description: "If everything is lost now, a restore returns that far. status.restorePoint of the Cluster has the time and the cause."
+          description: "If everything is lost now, a restore returns that far, unless tails continue the point. status.restorePoint of the Cluster has the time and the cause."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-restore-point-is-old-or-incomplete
       - alert: StrandlineRestorePointIncomplete
         expr: max by (namespace) (strandline_restore_point_uncovered_partitions) > 0
@@ -516,6 +516,19 @@ groups:
           summary: "Restore points do not cover {{ $value }} partitions"
           description: "A restore may split transactions there. status.restorePoint of the Cluster names the partitions and the causes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-restore-point-is-old-or-incomplete
+      # Each restore point resets the age for up to a minute, even while all tails fail. The maximum bridges that time.
+      - alert: StrandlineTailsLate
+        expr: >-
+          max by (namespace) (max_over_time(strandline_tail_age_seconds[2m]))
+          > clamp_min(3 * max by (namespace) (last_over_time(strandline_tail_interval_seconds[2m])), 60)
+          unless max by (namespace) (strandline_tails_too_large) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A restore would lose up to {{ $value | humanizeDuration }} of records, because tails are late"
+          description: "status.restorePoint of the Cluster has the cause. Restore points continue at their own interval."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#tails-are-late
       # A busy group that keeps up has a large lag between its commits, but no overdue records.
       - alert: StrandlineGroupFallsBehind
         expr: >-

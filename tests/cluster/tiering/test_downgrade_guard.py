@@ -7,6 +7,7 @@ import json
 import pytest
 from tests.harness.brokers.in_process import until
 from tests.harness.brokers.trio import trio
+from tests.harness.points.cluster import source
 from tests.virtual.memory_store import MemoryStore
 
 from strandline_broker.server import registration
@@ -46,3 +47,14 @@ async def test_volumes_are_marked_when_the_upgrade_finishes_even_after_a_failed_
             await three.start(broker_id)
         await asyncio.sleep(25)
         assert meta_versions(three) == [2, 2, 2]
+
+
+async def test_tails_leave_the_way_back_to_format_9_open(tmp_path, monkeypatch):
+    async with source(tmp_path, tiering_tail_interval_ms="1000") as cluster:
+        await until(lambda: cluster.state.tail_at_ms)
+        assert meta_versions(cluster.three) == [2, 2, 2], "brokers of format 9 reject any later version"
+        monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_9)
+        await cluster.three.stop(0)
+        await cluster.three.start(0)
+        await asyncio.sleep(10)
+        assert "tail" not in (await cluster.status())["message"]
