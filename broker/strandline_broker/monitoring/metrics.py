@@ -1436,9 +1436,8 @@ def begin_snapshot(broker: Broker) -> Snapshot:
         snapshot.keeper = _read(_KEEPER, broker.keeper)
         if points_of(broker.view.state).interval_ms:
             snapshot.keeper += _read(_POINTS, broker)
-    tails = broker.points.tails.report() if broker.points is not None else None
-    if tails is not None:
-        snapshot.keeper += _read(_TAILS, tails)
+        if broker.points is not None and (tails := broker.points.tails.report()) is not None:
+            snapshot.keeper += _read(_TAILS, tails)
     for topic, _, _ in broker.replicas.unopened():
         snapshot.topics.setdefault(topic, TopicTotals()).failed += 1
     return snapshot
