@@ -15,6 +15,7 @@ rounds:
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from uuid import UUID
@@ -23,11 +24,13 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.gaps import without_unusable_objects
 from strandline_cli.restore.objects import tiers
 from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError
+from strandline_cli.restore.tails.listing import newest_tail_ends
 from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
 from strandline_cluster.bucket.restore_status import RecoveryTarget
 from strandline_cluster.partitions.internal_topics import partition_for
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.formats.restore_point import PartitionId
 from strandline_tiered.reading.inventory_check import MissingObject
 from strandline_tiered.restore.cluster_reader import READS_AT_ONCE, has_changed, read_cluster, read_partition
 from strandline_tiered.restore.plan import (
@@ -43,7 +46,7 @@ from strandline_tiered.restore.plan import (
     plan_topics,
     with_sequence,
 )
-from strandline_tiered.restore.restorer import BucketRestore
+from strandline_tiered.restore.restorer import BucketRestore, Progress
 from strandline_tiered.stores.object_store import ObjectStore
 from strandline_tiered.stores.workers import run_workers
 
@@ -90,15 +93,14 @@ class Copy:
         """The topics that were already searched for unusable objects."""
         self.undescribed: list[str] = []
         """The topics that are left out because they have no topic manifest."""
-        self._writer = BucketRestore(
-            bucket,
-            log_check=BatchCheck if deep else None,
-            source=source.bucket,
-            is_same_bucket=not source.is_elsewhere,
-        )
+        self._deep = deep
         self.state = SourceState()
         """What `prepare` has read from the source's part of the bucket."""
-        self.progress = self._writer.progress
+        self.reread: dict[PartitionKeys, FoundPartition] = {}
+        """The partitions whose newest manifests `run` has read again, as they are stored."""
+        self._writer = self._new_writer()
+        self._tail_ends: Mapping[PartitionId, int] = {}
+        """Where the partitions ended in the source's highest tail before `prepare` read anything else."""
         self.found: list[FoundTopic] = []
         """The source's topics as the bucket has them. `_plan` derives `topics` and `offsets` from this list."""
         self.topics = TopicsPlan()
@@ -110,10 +112,43 @@ class Copy:
         self.leftovers: list[str] = []
         """The keys that earlier attempts wrote and this one does not use. The caller deletes them after `run`."""
 
+    @property
+    def progress(self) -> Progress:
+        """The progress of `run`."""
+        return self._writer.progress
+
+    @property
+    def _source_bucket(self) -> ObjectStore:
+        """The source's bucket, with the segments that were built from its tails."""
+        return self.source.bucket if self.state.tails is None else self.state.tails.bucket
+
+    @property
+    def _present_bucket(self) -> ObjectStore:
+        """The source's bucket as it is now. A view of an earlier time cannot show whether the source still runs."""
+        return self.source.bucket if self.source.as_of is None else self.source.as_of.present
+
+    def _new_writer(self) -> BucketRestore:
+        return BucketRestore(
+            self.bucket,
+            log_check=BatchCheck if self._deep else None,
+            source=self._source_bucket,
+            is_same_bucket=not self.source.is_elsewhere,
+        )
+
+    def close(self) -> None:
+        """Free the scratch space of the tails. `run` does this too, and cannot be called afterwards."""
+        if self.state.tails is not None:
+            self.state.tails.close()
+
     async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
-        self.state = await read_source(self.source, self._target, allows_gaps=self._allows_gaps)
-        self.found, self.undescribed = [], []
+        self.close()
+        self._tail_ends = await newest_tail_ends(self._present_bucket, self.source.cluster_id)
+        self.state = await read_source(
+            self.source, self._target, allows_gaps=self._allows_gaps, choice=self.choice
+        )
+        self._writer = self._new_writer()
+        self.found, self.undescribed, self._searched = [], [], set()
         for topic in self.state.topics:
             is_named = bool({topic.keys.topic, topic.label} & self.choice.topics)
             is_internal = topic.keys.topic in INTERNAL_TOPICS
@@ -198,10 +233,11 @@ class Copy:
         async def work() -> None:
             for partition in remaining:
                 usable[partition.keys] = await without_unusable_objects(
-                    self.source.bucket,
+                    self._source_bucket,
                     partition,
                     is_at_point=self.state.is_at_point(partition.keys),
                     deep=deep,
+                    extend=self._extend,
                 )
 
         # The workers share one iterator, so each partition is searched once.
@@ -211,6 +247,10 @@ class Copy:
         if self.state.point is not None and any(partition.gaps for partition in usable.values()):
             await check_point(self.source, self.state.point)
         return usable
+
+    async def _extend(self, stored: FoundPartition) -> FoundPartition:
+        """Add the tails to a partition whose newest manifest was read again."""
+        return stored if self.state.tails is None else await self.state.tails.extend_again(stored)
 
     async def check_objects(self) -> None:
         """Raise StalledError if objects are missing and gaps are not allowed.
@@ -272,7 +312,12 @@ class Copy:
 
     async def keep(self, topics: frozenset[str]) -> None:
         """Plan again so that the restore includes `topics`, which an earlier run has restored. Raises StalledError."""
+        selected = {topic.keys for topic in self._selected_topics}
         self.choice = self.choice._replace(kept=topics)
+        added = [topic for topic in self._selected_topics if topic.keys not in selected]
+        if self.state.tails is not None and any(map(self.state.tails.has_skipped, added)):
+            await self.prepare()  # The tails were applied only to the topics that were selected then.
+            return
         await self._leave_out_unusable()
         self._plan()
 
@@ -282,17 +327,23 @@ class Copy:
 
     async def run(self) -> None:
         """Write all objects. Raises StalledError, SourceChangedError, ObjectStoreError."""
-        # To tell whether the source is still running, its objects are compared before and after the copy. A view of an
-        # earlier time never changes, so the comparison must use the bucket as it is now.
-        present, before = self.source.bucket, self.state.newest
-        if self.source.as_of is not None:
-            present = self.source.as_of.present
-            before = await read_cluster(present, self.source.cluster_id)
-        await self._copy_partitions()
+        # To tell whether the source is still running, its objects are compared before and after the copy.
+        present, before = self._present_bucket, self.state.newest
+        with contextlib.closing(self):
+            if self.source.as_of is not None:
+                before = await read_cluster(present, self.source.cluster_id)
+            await self._copy_partitions()
         await self._writer.topic_manifests(self._planned_topics)
         await self._writer.offsets(self.offsets)
         self.leftovers = await self._writer.leftovers(self.target_id, self._planned_topics, self.offsets)
-        self.source_is_writing = await has_changed(present, self.source.cluster_id, before)
+        self.source_is_writing = (
+            await has_changed(present, self.source.cluster_id, before) or await self._has_newer_tail()
+        )
+
+    async def _has_newer_tail(self) -> bool:
+        """Whether the source has stored records in a tail since `prepare`, which changes no manifest."""
+        ends = await newest_tail_ends(self._present_bucket, self.source.cluster_id)
+        return any(offset > self._tail_ends.get(partition, 0) for partition, offset in ends.items())
 
     async def _copy_partitions(self) -> None:
         """Copy all planned partitions, and then those that have failed, with a new plan for each round."""
@@ -332,14 +383,17 @@ class Copy:
         that has just failed, another round cannot succeed. The result then has a `problem`, which makes the next plan
         stall the restore unless the topic is deleted.
         """
-        if self.state.is_at_point(old.keys):
+        is_at_point = self.state.is_at_point(old.keys)
+        if is_at_point:
             # A restore point fixes the partition's manifest, so a newer one must not be used.
             (at_point,) = (other for other in self.state.topics if other.keys == topic.keys)
             (new,) = (partition for partition in at_point.partitions if partition.keys == old.keys)
         else:
-            new = await read_partition(self.source.bucket, old.keys)
+            new = self.reread[old.keys] = await read_partition(self.source.bucket, old.keys)
         if new.manifest is None and not (new.problem or topic.is_deleted):
             raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
+        if not is_at_point:
+            new = await self._extend(new)
         is_damage = isinstance(error, FormatError)
         if self._allows_gaps:
             usable = await self._without_unusable([new], deep=is_damage)

@@ -17,7 +17,7 @@ See docs/design/restore.md#restoring-from-the-manifest.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from strandline_broker.tiering.batch_check import BatchCheck
@@ -36,14 +36,17 @@ MAX_OLDER_MANIFESTS = 100
 _ATTEMPTS = 5
 """How often the search of a partition is tried. It starts again after an error, or if the manifest was replaced."""
 
+Extend = Callable[[FoundPartition], Awaitable[FoundPartition]]
+
 
 async def without_unusable_objects(
-    store: ObjectStore, partition: FoundPartition, *, is_at_point: bool, deep: bool
+    store: ObjectStore, partition: FoundPartition, *, is_at_point: bool, deep: bool, extend: Extend
 ) -> FoundPartition:
     """Return the partition with only its usable objects, and with its `gaps`. This writes nothing.
 
     `is_at_point` means that a restore point has fixed the manifest, so neither a newer nor an older one may be used.
-    With `deep`, every object is read and verified. Otherwise, an object with the right size counts as usable.
+    With `deep`, every object is read and verified. Otherwise, an object with the right size counts as usable. `extend`
+    adds the tails to a newer manifest.
 
     If no attempt succeeds, as with an unreadable manifest, the result has a `problem`. Raises Rejected and Unavailable.
     """
@@ -51,7 +54,7 @@ async def without_unusable_objects(
     for _ in range(_ATTEMPTS):
         try:
             if not is_at_point:
-                partition = await _with_newest_manifest(store, partition)
+                partition = await _with_newest_manifest(store, partition, extend)
             if partition.manifest is None:
                 return partition
             listed = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
@@ -73,13 +76,17 @@ async def without_unusable_objects(
     return replace(partition, problem=partition.problem or f"{keys.prefix}: {problem}")
 
 
-async def _with_newest_manifest(store: ObjectStore, partition: FoundPartition) -> FoundPartition:
+async def _with_newest_manifest(
+    store: ObjectStore, partition: FoundPartition, extend: Extend
+) -> FoundPartition:
     """Return the partition with its newest manifest, whose pages may be unread. Raises FormatError, ObjectStoreError."""
     name = await newest_manifest(store, partition.keys)
     if name is None or (partition.manifest is not None and partition.manifest.name == name):
         return partition
     manifest = await read_manifest(store, partition.keys, name)
-    return FoundPartition(partition.keys, max(partition.highest_epoch, name.leader_epoch), manifest)
+    return await extend(
+        FoundPartition(partition.keys, max(partition.highest_epoch, name.leader_epoch), manifest)
+    )
 
 
 class _UsableObjectSearch:

@@ -6,6 +6,8 @@ cluster therefore regularly stores a restore point.
 A restore to the point is consistent, but the user must learn of its limits. Records that were uploaded after the point
 are *left behind* in the old cluster's part of the bucket. A partition for which the point has no end offset is
 *uncovered*. It comes back with all its uploads, so its transactions may be incomplete.
+
+If tails continue the point, the last of them takes the point's place in the report.
 """
 
 from __future__ import annotations
@@ -30,7 +32,16 @@ class PointReport:
     """The point that a restore of `source` returned to. `restored` has the ids of the restored topics."""
 
     def __init__(self, point: Point, state: SourceState, restored: Collection[UUID], source: Source) -> None:
-        self._which = "the selected" if source.point_time else "its last"
+        kind = "tail" if state.tail_count else "restore point"
+        self._origin = f"the selected {kind}" if source.point_time else f"its last {kind}"
+        if state.tails is not None and state.tails.problem and state.tail_count:
+            self._origin = "its last usable tail"
+        self._tail_fields: dict[str, Any] = {}
+        if state.base_point is not None and state.tail_count:
+            self._tail_fields = {
+                "baseTime": format_time(state.base_point.taken_at_ms),
+                "tails": state.tail_count,
+            }
         self._unrestored_topic_count = sum(
             topic_id not in restored and topic.name not in INTERNAL_TOPICS
             for topic_id, topic in point.topics.items()
@@ -60,7 +71,7 @@ class PointReport:
             exceptions.append(f"{plural(self._unrestored_topic_count, 'topic')} that did not come back")
         except_clause = f", except in {' and '.join(exceptions)}" if exceptions else ""
         return (
-            f"The cluster returns to {self._time}, the time of {self._which} restore point. Transactions are whole and "
+            f"The cluster returns to {self._time}, the time of {self._origin}. Transactions are whole and "
             f"match the committed offsets{except_clause}"
         )
 
@@ -85,6 +96,7 @@ class PointReport:
         """Return `status.restore.point`, which is also `point` in the JSON output of `tier restore`."""
         return {
             "time": self._time,
+            **self._tail_fields,
             "offsetsLeftBehind": self._offsets_left_behind,
             "uncoveredCount": self._uncovered_count,
             "uncovered": self._uncovered_descriptions,

@@ -8,7 +8,7 @@ Its central statement is the *verdict*, which says how consistent the restored d
 | the data comes from | verdict |
 |---|---|
 | a flush (an upload of everything) while the applications were stopped | exactly-once holds |
-| a restore point (offsets at which transactions are whole) | the cluster returns to the time of the point |
+| a restore point (offsets at which transactions are whole), with its tails | the cluster returns to their last time |
 | the last uploads of each partition | exactly-once does not hold, with the reason |
 
 The word "gap" has two meanings here. `Report.gaps` has the ranges of offsets whose objects the bucket has lost. A
@@ -28,6 +28,7 @@ from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.gap_report import GapReport
 from strandline_cli.restore.missing import missing_warnings
 from strandline_cli.restore.point_report import PointReport
+from strandline_cli.restore.tail_report import loss_after_tail, tail_time_ms, tail_warnings
 from strandline_cli.restore.target import matches_flush
 from strandline_cli.text import format_table
 from strandline_cluster.bucket.flush import is_opted_out
@@ -91,6 +92,7 @@ class Report:
         )
         point = copy.state.point
         self._point = PointReport(point, copy.state, restored, copy.source) if point else None
+        self._loss_after_tail = loss_after_tail(copy.state, restored)
         self._why_not_exactly_once = self._exactly_once_obstacle()
         self.exactly_once = not self._why_not_exactly_once
         self.warnings = [
@@ -149,6 +151,7 @@ class Report:
         yield from self.gaps.warnings()
         if self._point is not None:
             yield from self._point.warnings()
+        yield from tail_warnings(self.copy.state)
         if self.copy.state.warning:
             yield self.copy.state.warning
         if self._flush is not None and self._flush.written_after:
@@ -233,6 +236,8 @@ class Report:
         if point is not None:
             time = format_time(point.taken_at_ms)
             return f"Records written after {time} are missing, and their number is unknown."
+        if self._loss_after_tail:
+            return self._loss_after_tail
         uploaded_at_ms = self._uploaded_at_ms
         if uploaded_at_ms is None:
             return ""
@@ -281,6 +286,7 @@ class Report:
             "groups": sum(bool(group.restored) for group in groups),
             "exactlyOnce": self.exactly_once,
             "point": self._point.to_object() if self._point else None,
+            **self._tail_fields(),
             "flushTime": format_time(self._flush.requested_at_ms) if self._flush else None,
             "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
             "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
@@ -298,6 +304,10 @@ class Report:
             "warnings": self.warnings,
         }
         return fields | {"message": self._summary(fields)}
+
+    def _tail_fields(self) -> dict[str, str]:
+        time_ms = tail_time_ms(self.copy.state)
+        return {} if time_ms is None else {"tailTime": format_time(time_ms)}
 
     def _summary(self, fields: dict[str, Any]) -> str:
         """Return `status.restore.message`, given the other fields."""
@@ -352,6 +362,7 @@ class Report:
             "access": self._access_object() if self.is_done and self._source.access_record else None,
             "exactlyOnce": self.exactly_once,
             "point": self._point.to_object() if self._point else None,
+            **self._tail_fields(),
             "missingRanges": [missing.to_object() for missing in self.gaps.ranges],
             "notes": self.notes,
             "warnings": self.warnings,

@@ -278,10 +278,11 @@ class Attempt:
             allows_gaps=self._spec.allows_gaps,
         )
         restore = Restore(copy, self._target(self._cluster))
-        await restore.prepare()
-        await self._record_start(copy)
-        async with self._reporting_progress(copy):
-            await restore.copy_objects()
+        with contextlib.closing(copy):
+            await restore.prepare()
+            await self._record_start(copy)
+            async with self._reporting_progress(copy):
+                await restore.copy_objects()
         await self._complete(restore, warnings)
 
     async def _source_at_earlier_time(

@@ -6,11 +6,11 @@ user's choice between the two:
 
 | recovery target | restores | drawback |
 |---|---|---|
-| `Newest` | everything that was uploaded | A transaction may be split. |
-| `Point` | the records up to the last restore point | The uploads after the point are left behind. |
+| `Newest` | everything that was uploaded, including all tails | A transaction may be split. |
+| `Point` | the records up to the last restore point, or up to its last tail | Later uploads are left behind. |
 
 If the source's last upload was a flush with stopped applications, the newest objects are consistent, and both targets
-restore them. The user can also select an older point by its time, if the bucket still has one (`whole_point.py`).
+restore them. The user can also select an older point or tail by its time, if the bucket still has one (`whole_point.py`).
 
 `read_source` is the entry point. It also compares the bucket with the source's *inventories*, which list the objects
 that must exist, so that a lost object does not go unnoticed. See docs/design/restore.md#restore-points.
@@ -18,23 +18,36 @@ that must exist, so that a lost object does not go unnoticed. See docs/design/re
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 from uuid import UUID
 
 from strandline_cli.restore.missing import check_record, find_missing, with_missing_objects
 from strandline_cli.restore.source import Source, StalledError
+from strandline_cli.restore.tails.download import UNREADABLE
+from strandline_cli.restore.tails.listing import (
+    TailListing,
+    find_source_tails,
+    has_unexpected_holes,
+    load_offsets,
+    passes_uploads,
+)
+from strandline_cli.restore.tails.restored import RestoredTails
 from strandline_cluster.bucket.restore_status import RecoveryTarget
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.flush_digest import contents_digest
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 from strandline_tiered.formats.restore_point import Point, load_newest_point, load_points
 from strandline_tiered.reading.inventory_check import InventoryCheck
 from strandline_tiered.restore.cluster_reader import read_cluster
-from strandline_tiered.restore.plan import INTERNAL_TOPICS, FoundTopic
+from strandline_tiered.restore.plan import INTERNAL_TOPICS, Choice, FoundTopic
 from strandline_tiered.restore.point_restore import at_point, write_after_expiry
 from strandline_tiered.stores.object_store import NoSuchObject
+from strandline_tiered.tails.chain import Chain, load_tail
 
 POINT_UNUSABLE = "PointUnusable"
 """The reason in the restore status if the recovery target is `Point`, but the point cannot be restored."""
@@ -52,15 +65,19 @@ class SourceState:
     newest: Sequence[FoundTopic] = ()
     """The topics with everything that was uploaded."""
     topics: Sequence[FoundTopic] = ()
-    """The topics to restore. They equal `newest` unless they are cut at `point`."""
+    """The topics to restore. They equal `newest` unless they are cut at `point` or extended by `tails`."""
     point: Point | None = None
-    """The restore point that is used, or None if the newest uploads are restored."""
+    """The consistent state that is restored, or None if the newest uploads are. After tails, it has the last one's time."""
     left_behind: Mapping[UUID, int] = field(default_factory=dict)
     """For each topic id, how many uploaded offsets come after the point, and so are not restored."""
     warning: str = ""
     """What the user should know about restoring without a point, or an empty string."""
     inventory: InventoryCheck = field(default_factory=InventoryCheck)
     """What the source's inventories name and the bucket lacks."""
+    tails: RestoredTails | None = None
+    """The tails that extend `topics`, or None if they were not read. The caller must close them after the copy."""
+    base_point: Point | None = None
+    """The stored restore point. It differs from `point` if tails have been applied to it."""
 
     def is_at_point(self, keys: PartitionKeys) -> bool:
         """Return whether the point fixes where a partition ends, so that a restore must not switch to a newer manifest.
@@ -69,91 +86,197 @@ class SourceState:
         """
         return self.point is not None and (keys.topic_id, keys.partition) not in self.point.uncovered
 
+    @property
+    def tail_count(self) -> int:
+        """The number of tails that were applied to the point."""
+        return len(self.tails.chain.heads) if self.tails is not None and self.tails.chain is not None else 0
 
-async def read_source(source: Source, target: RecoveryTarget, *, allows_gaps: bool = False) -> SourceState:
+
+class _Request(NamedTuple):
+    """The arguments of `read_source`, and what the inventories show."""
+
+    source: Source
+    target: RecoveryTarget
+    inventory: InventoryCheck
+    allows_gaps: bool
+    choice: Choice
+    with_tails: bool
+
+
+async def read_source(
+    source: Source,
+    target: RecoveryTarget,
+    *,
+    allows_gaps: bool = False,
+    choice: Choice | None = None,
+    with_tails: bool = True,
+) -> SourceState:
     """Return the source's topics as the recovery target selects them.
 
     If an object is missing, its topic or partition gets a `problem`, which stalls a restore of that topic. With
-    `allows_gaps`, the user has accepted such losses, so no problem is set. Raises StalledError, SourceChangedError and
-    ObjectStoreError.
+    `allows_gaps`, the user has accepted such losses, so no problem is set. Tails extend only the topics that `choice`
+    includes, and are ignored without `with_tails`. Raises StalledError, SourceChangedError and ObjectStoreError.
     """
     inventory = await find_missing(source.bucket, source.cluster_id, is_earlier=source.as_of is not None)
     if not allows_gaps:
         check_record(inventory.missing)
-    if source.point_time:
-        state = await _read_selected_point(source, target, inventory, allows_gaps=allows_gaps)
-    else:
-        state = await _read_state(source, target, inventory, allows_gaps=allows_gaps)
+    request = _Request(source, target, inventory, allows_gaps, choice or Choice(), with_tails)
+    state = await (_read_selected_point(request) if source.point_time else _read_state(request))
     return replace(state, inventory=inventory)
 
 
-async def _read_state(
-    source: Source, target: RecoveryTarget, inventory: InventoryCheck, *, allows_gaps: bool
-) -> SourceState:
-    """Read the newest uploads and the restore point, and decide which of the two is restored."""
+async def _read_state(request: _Request) -> SourceState:
+    """Read the restore point, the tails and the newest uploads, and decide what is restored."""
+    source, inventory = request.source, request.inventory
     point, point_damage = None, ""
     try:
         point = await load_newest_point(source.bucket, source.cluster_id)
     except FormatError as error:
         point_damage = f"the restore point is unreadable: {error}"
-    newest = await _read_newest(source, point, inventory, allows_gaps=allows_gaps)
+    # The tails come before the manifests, because a running source deletes tails once its manifests have their records.
+    listing = await _find_tails(request, point)
+    newest = await _read_newest(request, point)
+    tails = RestoredTails(source, _unless_withdrawn(point), listing, newest, request.choice)
     # If a topic has lost an object, the flush is not enough, and the point may still have that object's records.
     # Only the objects of topics have a `parsed` key.
-    if matches_flush(source, newest) and not any(item.parsed for item in inventory.missing):
-        return SourceState(newest, newest)
-    if target is RecoveryTarget.NEWEST:
-        warning = await _warning_for_newest(source, point, newest)
-        return SourceState(newest, newest, warning=warning)
+    is_flushed = matches_flush(source, newest) and not any(item.parsed for item in inventory.missing)
+    if is_flushed and not await tails_pass_flush(source, request.target, point, listing, newest):
+        return SourceState(newest, newest, tails=tails)
+    if request.target is RecoveryTarget.NEWEST:
+        warning = await _warning_for_newest(source, point, listing, newest)
+        return await _state_after_uploads(source, point, newest, tails, warning)
     if point_damage:
         raise unusable(point_damage)
     _check_point_not_lost(source, point, inventory)
     if point is None:
-        return SourceState(
-            newest, newest, warning="the source has no restore point, so all uploads are restored"
-        )
-    return await _state_at_point(source, point, newest)
+        warning = "the source has no restore point, so all uploads are restored"
+        return await _state_after_uploads(source, point, newest, tails, warning)
+    await _check_point_usable(source, point, newest)
+    chain = listing.chain_of(point)
+    if point.ends is not None and request.with_tails and not chain.heads:
+        await check_point(source, point)  # A newer point may have replaced the whole chain.
+    return await _state_at_point(source, point, newest, tails, chain)
 
 
-async def _read_newest(
-    source: Source, point: Point | None, inventory: InventoryCheck, *, allows_gaps: bool
-) -> list[FoundTopic]:
+def _unless_withdrawn(point: Point | None) -> Point | None:
+    return None if point is None or point.withdrawn else point
+
+
+async def _find_tails(request: _Request, point: Point | None) -> TailListing:
+    if not request.with_tails:
+        return TailListing(request.source.cluster_id)
+    return await find_source_tails(request.source, _unless_withdrawn(point))
+
+
+async def _read_newest(request: _Request, point: Point | None) -> list[FoundTopic]:
     """Return the topics with everything that was uploaded. `point` must have been read before."""
+    source, inventory = request.source, request.inventory
     newest = await read_cluster(source.bucket, source.cluster_id)
     if source.as_of is not None and point is not None:
         newest = _with_lost_topics_marked(source.cluster_id, point, newest, inventory)
-    return with_missing_objects(newest, inventory.missing, are_problems=not allows_gaps)
+    return with_missing_objects(newest, inventory.missing, are_problems=not request.allows_gaps)
 
 
-async def _read_selected_point(
-    source: Source, target: RecoveryTarget, inventory: InventoryCheck, *, allows_gaps: bool
+async def tails_pass_flush(
+    source: Source,
+    target: RecoveryTarget,
+    point: Point | None,
+    listing: TailListing,
+    newest: Sequence[FoundTopic],
+) -> bool:
+    """Whether the highest tail has changes that the flushed uploads lack. Raises ObjectStoreError.
+
+    The digest of a flush covers only manifests and snapshots, which stay unchanged for as long as tails replace uploads.
+    """
+    if not listing.whole:
+        return False
+    head = listing.whole[max(listing.whole)]
+    try:
+        if passes_uploads(await load_tail(source.bucket, source.cluster_id, head.name), newest):
+            return True
+        # Only a restore of the point's chain uses the offsets of a tail.
+        if target is RecoveryTarget.NEWEST or point is None or point.withdrawn or head.name < point.name:
+            return False
+        snapshots = await load_offsets(source, head)
+    except UNREADABLE:
+        return True  # The usual path finds the newest usable tail, and reports this one.
+    return not matches_flush(source, newest, snapshots.values())
+
+
+async def _state_after_uploads(
+    source: Source, point: Point | None, newest: Sequence[FoundTopic], tails: RestoredTails, warning: str
 ) -> SourceState:
-    """Return the topics as of the point that the user has selected. Later points, flushes and uploads do not matter."""
-    if target is not RecoveryTarget.POINT:
+    """Return the newest uploads with the tails that continue them. Raises SourceChangedError, ObjectStoreError."""
+    with _closing_on_error(tails):
+        topics = await tails.extend_newest()
+        if point is not None and (tails.problem or tails.incomplete):
+            await check_point(source, point)
+    return SourceState(newest, topics, warning=warning, tails=tails)
+
+
+@contextlib.contextmanager
+def _closing_on_error(tails: RestoredTails) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        tails.close()
+        raise
+
+
+async def _read_selected_point(request: _Request) -> SourceState:
+    """Return the topics as of the point or tail that the user has selected. Later flushes and uploads do not matter."""
+    source = request.source
+    if request.target is not RecoveryTarget.POINT:
         raise StalledError(
             "InvalidSelection",
-            f"the restore point of {source.point_time} is selected, but the recovery target is {target}",
+            f"the restore point of {source.point_time} is selected, but the recovery target is {request.target}",
             "Set spec.bootstrap.recoveryTarget to Point, or remove pointTime",
         )
     point = await _load_selected_point(source)
     if point is None:
-        raise StalledError(
-            POINT_UNUSABLE,
-            f"cluster {source.cluster_id} has no restore point of {source.point_time} in the bucket",
-            "Correct or remove spec.bootstrap.pointTime",
-        )
-    newest = await _read_newest(source, point, inventory, allows_gaps=allows_gaps)
-    return await _cut_at_point(source, point, newest)
+        raise _no_such_time(source)
+    is_point_itself = format_time(point.taken_at_ms) == source.point_time
+    needs_tails = not is_point_itself or has_unexpected_holes(point)
+    listing = await _find_tails(request, point) if needs_tails else TailListing(source.cluster_id)
+    chain = Chain() if is_point_itself else _chain_up_to_selected_time(source, listing.chain_of(point))
+    newest = await _read_newest(request, point)
+    tails = RestoredTails(source, point, listing, newest, request.choice)
+    return await _state_at_point(source, point, newest, tails, chain)
 
 
 async def _load_selected_point(source: Source) -> Point | None:
-    """Return the highest point that was taken in the second `source.point_time`, and is not withdrawn."""
+    """Return the highest point that was taken in the second `source.point_time`, or else the highest one before it."""
+    earlier = None
     async for point in load_points(source.bucket, source.cluster_id):
-        if format_time(point.taken_at_ms) == source.point_time and not point.withdrawn:
+        if point.withdrawn:
+            continue
+        # Both times are in UTC and have the same form, so their texts have the same order.
+        time = format_time(point.taken_at_ms)
+        if time == source.point_time:
             return point
-    return None
+        if earlier is None and time < source.point_time:
+            earlier = point
+    return earlier
 
 
-async def _warning_for_newest(source: Source, point: Point | None, newest: Sequence[FoundTopic]) -> str:
+def _chain_up_to_selected_time(source: Source, chain: Chain) -> Chain:
+    """Return a chain up to its last tail of the second `source.point_time`. Raises StalledError if it has none."""
+    for count in range(len(chain.heads), 0, -1):
+        if format_time(chain.heads[count - 1].taken_at_ms) == source.point_time:
+            return Chain(chain.heads[:count])
+    raise _no_such_time(source, chain.problem)
+
+
+def _no_such_time(source: Source, chain_problem: str = "") -> StalledError:
+    problem = f"cluster {source.cluster_id} has no restore point of {source.point_time} in the bucket"
+    if chain_problem:
+        problem += f", and no usable tail of that time ({chain_problem})"
+    return StalledError(POINT_UNUSABLE, problem, "Correct or remove spec.bootstrap.pointTime")
+
+
+async def _warning_for_newest(
+    source: Source, point: Point | None, listing: TailListing, newest: Sequence[FoundTopic]
+) -> str:
     """Return what the user gives up by restoring the newest objects instead of a point, or an empty string."""
     if source.as_of is not None:
         return "without a restore point, nothing proves that the bucket still has all objects of that time"
@@ -162,8 +285,10 @@ async def _warning_for_newest(source: Source, point: Point | None, newest: Seque
     obstacle = await _why_point_is_unusable(source, point, newest)
     if obstacle:
         return ""  # The point could not be restored anyway, so the user gives up nothing.
+    heads = listing.chain_of(point).heads
+    time = format_time(heads[-1].taken_at_ms if heads else point.taken_at_ms)
     return (
-        f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
+        f"transactions may be split, although the {'tail' if heads else 'restore point'} of {time} keeps them "
         "whole; to use it, restore again with the recovery target Point"
     )
 
@@ -180,30 +305,33 @@ def _check_point_not_lost(source: Source, point: Point | None, inventory: Invent
             raise unusable(f"{item.meaning} ({item.key})")
 
 
-async def _state_at_point(source: Source, point: Point, newest: Sequence[FoundTopic]) -> SourceState:
-    """Return the topics as of the point. Raises StalledError, SourceChangedError, ObjectStoreError.
-
-    A source that is still running takes new points, and deletes the objects that only older points need. To this
-    reader, that looks like damage. So before any damage is reported, `check_point` checks whether the point was
-    replaced.
-    """
+async def _check_point_usable(source: Source, point: Point, newest: Sequence[FoundTopic]) -> None:
+    """Raise StalledError if the newest point must not be restored. Raises SourceChangedError, ObjectStoreError."""
     obstacle = await _why_point_is_unusable(source, point, newest)
     if obstacle:
         await check_point(source, point)
         raise unusable(obstacle)
-    return await _cut_at_point(source, point, newest)
 
 
-async def _cut_at_point(source: Source, point: Point, newest: Sequence[FoundTopic]) -> SourceState:
-    """Cut the newest uploads at a usable point. Raises like `_state_at_point`."""
-    try:
-        topics, left_behind = await at_point(source.bucket, source.cluster_id, point, newest)
-    except (FormatError, NoSuchObject) as error:
-        await check_point(source, point)
-        raise unusable(f"{_LOST_PART}: {error}") from error
-    if any(topic.damage for topic in topics):
-        await check_point(source, point)
-    return SourceState(newest, topics, point, left_behind)
+async def _state_at_point(
+    source: Source, point: Point, newest: Sequence[FoundTopic], tails: RestoredTails, chain: Chain
+) -> SourceState:
+    """Return the topics as of a usable point and its chain. Raises StalledError, SourceChangedError, ObjectStoreError.
+
+    A source that is still running takes new points, and deletes the objects and tails that only older points need. To this
+    reader, that looks like damage. So before any damage is reported, `check_point` checks whether the point was
+    replaced.
+    """
+    with _closing_on_error(tails):
+        try:
+            rewound = await at_point(source.bucket, source.cluster_id, point, newest)
+            (topics, left_behind), moved_point, _ = await tails.extend_point(chain, rewound)
+        except (FormatError, NoSuchObject) as error:
+            await check_point(source, point)
+            raise unusable(f"{_LOST_PART}: {error}") from error
+        if tails.problem or tails.incomplete or any(topic.damage for topic in topics):
+            await check_point(source, point)
+    return SourceState(newest, topics, moved_point, left_behind, tails=tails, base_point=point)
 
 
 def _with_lost_topics_marked(
@@ -270,11 +398,13 @@ async def check_point(source: Source, point: Point) -> None:
         raise SourceChangedError("the source has replaced its restore point")
 
 
-def matches_flush(source: Source, topics: Sequence[FoundTopic]) -> bool:
+def matches_flush(
+    source: Source, topics: Sequence[FoundTopic], snapshots: Iterable[OffsetsSnapshot] | None = None
+) -> bool:
     """Whether the records and offsets are exactly those of a flush with stopped applications.
 
     A flush stores a digest of all end offsets and group offsets in the cluster record. If `topics` give the same
-    digest, nothing was uploaded or lost since then.
+    digest, nothing was uploaded or lost since then. `snapshots` replace those in `topics`.
     """
     flush = source.stored.record.flush if source.stored.record is not None else None
     if flush is None or not flush.quiescent:
@@ -285,5 +415,6 @@ def matches_flush(source: Source, topics: Sequence[FoundTopic]) -> bool:
         for partition in partitions
         if partition.manifest is not None
     ]
-    snapshots = [partition.offsets for partition in partitions if partition.offsets is not None]
+    if snapshots is None:
+        snapshots = [partition.offsets for partition in partitions if partition.offsets is not None]
     return flush.contents == contents_digest(ends, snapshots)

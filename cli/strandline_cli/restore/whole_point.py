@@ -82,4 +82,6 @@ async def _is_whole(stalled: Copy, point_time: str) -> bool:
         await trial.check_objects()
     except (StalledError, SourceChangedError):
         return False
+    finally:
+        trial.close()
     return True

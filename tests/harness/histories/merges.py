@@ -26,7 +26,7 @@ from strandline_tiered.formats.segment_object import build
 from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.restore.plan import FoundPartition
 from strandline_tiered.restore.point_objects import derive
-from strandline_tiered.restore.point_restore import _cut_manifest
+from strandline_tiered.restore.point_restore import cut_manifest
 from strandline_tiered.stores.object_store import PartsSource
 
 
@@ -92,7 +92,7 @@ def _write_log(quiet, rng):
 async def restored_at(quiet, manifest, cut):
     """Store the objects that a restore to a cut derives, and return a reader of the result."""
     bucket = quiet.world.bucket
-    restored = await _cut_manifest(bucket, FoundPartition(KEYS, 0, manifest), cut)
+    restored = await cut_manifest(bucket, FoundPartition(KEYS, 0, manifest), cut)
     assert not restored.problem
     for derivation in restored.derived.values():
         source_key = derivation.source.key(KEYS)

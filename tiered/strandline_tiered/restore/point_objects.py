@@ -101,7 +101,7 @@ async def derive(store: ObjectStore, key: str, derivation: Derivation) -> Derive
         companions = companions._replace(
             producers=producer_snapshot(cut.open_transactions, info.max_timestamp)
         )
-    aborted = _aborted_index(companions.aborted_transactions, info.end_offset, cut)
+    aborted = aborted_index(companions.aborted_transactions, info.end_offset, cut)
     companions = companions._replace(aborted_transactions=aborted)
     # The new name is a hash of the source and the cut, so that a repeated restore derives the same name.
     identity = repr((cut.end_offset, [tuple(transaction) for transaction in cut.open_transactions]))
@@ -143,7 +143,7 @@ async def _find_cut(store: ObjectStore, key: str, tail: Tail, offset: int) -> tu
     raise FormatError(f"{key} has no batch that begins at offset {offset}")
 
 
-def _aborted_index(stored: bytes, object_end: int, cut: Cut) -> bytes:
+def aborted_index(stored: bytes, object_end: int, cut: Cut) -> bytes:
     """Return the aborts whose markers are below the cut, and then the open transactions that overlap the object.
 
     The new leader writes the markers of the open transactions from the cut on, oldest first.

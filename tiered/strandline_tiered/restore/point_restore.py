@@ -90,7 +90,7 @@ async def at_point(
             end_offset = 0
         restored_by_topic[topic_id].append(restored)
         if latest.manifest is not None:
-            left_behind[topic_id] += _count_offsets_from(latest.manifest, end_offset)
+            left_behind[topic_id] += count_offsets_from(latest.manifest, end_offset)
 
     async def all_partitions() -> AsyncIterator[FoundPartition]:
         for partition in newest_partitions.values():
@@ -127,7 +127,7 @@ def _add_vanished_partitions(
             partitions.setdefault((topic_id, index), placeholder)
 
 
-def _count_offsets_from(manifest: Manifest, offset: int) -> int:
+def count_offsets_from(manifest: Manifest, offset: int) -> int:
     """Return how many of the manifest's retained offsets are at or after `offset`."""
     first_offset = max(offset, manifest.log_start)
     return max(0, manifest.end_offset - first_offset)
@@ -137,18 +137,38 @@ async def _cut_partition(
     store: ObjectStore, latest: FoundPartition, cut: Cut, taken_at_ms: int
 ) -> FoundPartition:
     """Return the partition as of its cut. If an object is unreadable, the result has a `problem`."""
-    keys = latest.keys
-    if cut.manifest is None:
-        if cut.end_offset == 0:
-            return FoundPartition(keys, latest.highest_epoch)
-        # No record is left below the cut. An empty manifest preserves the end offset.
-        empty = empty_manifest(keys.topic_id, keys.partition, cut.end_offset)
-        return FoundPartition(keys, latest.highest_epoch, replace(empty, written_at_ms=taken_at_ms))
+    uncut = await read_uncut(store, latest, cut, taken_at_ms)
+    if cut.manifest is None or uncut.problem:
+        return uncut
     try:
-        uncut = await _read_with_manifest(store, latest, cut.manifest)
-        return await _cut_manifest(store, uncut, cut)
+        return await cut_manifest(store, uncut, cut)
+    except FormatError as error:
+        return _with_problem(latest, cut.manifest, error)
+
+
+async def read_uncut(
+    store: ObjectStore, latest: FoundPartition, cut: Cut, taken_at_ms: int
+) -> FoundPartition:
+    """Return the partition with the whole manifest that a cut names. If that is unreadable, the result has a `problem`."""
+    if cut.manifest is None:
+        return emptied(latest, cut.end_offset, taken_at_ms)
+    try:
+        return await _read_with_manifest(store, latest, cut.manifest)
     except (FormatError, NoSuchObject) as error:
-        return FoundPartition(keys, latest.highest_epoch, problem=_problem(keys.key(cut.manifest), error))
+        return _with_problem(latest, cut.manifest, error)
+
+
+def emptied(partition: FoundPartition, end_offset: int, taken_at_ms: int) -> FoundPartition:
+    """Return a partition in which no record is left below a cut. An empty manifest preserves the end offset."""
+    keys = partition.keys
+    if end_offset == 0:
+        return FoundPartition(keys, partition.highest_epoch)
+    empty = empty_manifest(keys.topic_id, keys.partition, end_offset)
+    return FoundPartition(keys, partition.highest_epoch, replace(empty, written_at_ms=taken_at_ms))
+
+
+def _with_problem(latest: FoundPartition, name: ManifestName, error: Exception) -> FoundPartition:
+    return FoundPartition(latest.keys, latest.highest_epoch, problem=_problem(latest.keys.key(name), error))
 
 
 async def _read_with_manifest(
@@ -174,7 +194,7 @@ def _problem(manifest_key: str, error: Exception) -> str:
     return f"the restore point needs {manifest_key} and its objects, but {cause}"
 
 
-async def _cut_manifest(store: ObjectStore, partition: FoundPartition, cut: Cut) -> FoundPartition:
+async def cut_manifest(store: ObjectStore, partition: FoundPartition, cut: Cut) -> FoundPartition:
     """Return the partition without the records from the cut on. Raises FormatError, ObjectStoreError."""
     manifest = partition.manifest
     assert manifest is not None, "the caller has read it"
@@ -184,7 +204,7 @@ async def _cut_manifest(store: ObjectStore, partition: FoundPartition, cut: Cut)
     # overlap a transaction that is open at the cut and must be aborted, so a new object is derived from it.
     unchanged_end = max(first_changed_offset(cut), manifest.log_start)
     parts: list[Part] = []
-    derived: dict[SegmentName, Derivation] = {}
+    derived: dict[SegmentName, Derivation] = dict(partition.derived)
     for part in manifest.parts:
         if part.end_offset <= unchanged_end:
             parts.append(part)

@@ -29,6 +29,8 @@ from strandline_tiered.stores.object_store import ObjectInfo, ObjectStore, Rejec
 
 _CANNOT_COPY = ("NotImplemented", "MethodNotAllowed")
 """The error codes of a server that does not support server-side copies."""
+NOT_ON_SERVER = "NotOnServer"
+"""The reason with which a view of a bucket rejects the copy of an object that only the view has."""
 
 
 class SegmentCopier:
@@ -90,14 +92,16 @@ class SegmentCopier:
             try:
                 await self._source.copy(ObjectInfo(source, entry.object_bytes), target)
             except Rejected as rejected:
-                if rejected.reason not in _CANNOT_COPY:
+                if rejected.reason in _CANNOT_COPY:
+                    # This copy and all later ones go through a temporary file.
+                    self._server_copies = False
+                elif rejected.reason != NOT_ON_SERVER:
                     raise
-                # This copy and all later ones go through a temporary file.
-                self._server_copies = False
-        if not self._server_copies:
-            async with self._spool.file(entry.object_bytes) as file:
-                await self._download_object(entry, source, file)
-                await self._store.put(target, _FileSource(file, entry.object_bytes))
+            else:
+                return
+        async with self._spool.file(entry.object_bytes) as file:
+            await self._download_object(entry, source, file)
+            await self._store.put(target, _FileSource(file, entry.object_bytes))
 
     async def _derive(self, derivation: Derivation, source: str, target: str) -> None:
         """Upload the object that `derivation` describes: all or the beginning of the source's log, with a new tail."""

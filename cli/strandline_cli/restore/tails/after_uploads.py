@@ -1,0 +1,158 @@
+"""Extends the newest manifests with all stored tails that continue them. This needs no restore point.
+
+It serves the recovery target `Newest`, and the partitions that a point leaves uncovered. Each partition has a *goal*,
+which is its end in the highest tail that covers it. A partition goes as far toward its goal as its pieces join,
+regardless of the other partitions.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Sequence
+from typing import Final
+
+from strandline_cli.restore.tails.download import UNREADABLE, describe_unreadable
+from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions
+from strandline_cli.restore.tails.listing import TailListing
+from strandline_tiered.formats.epochs import NO_EPOCH
+from strandline_tiered.formats.keys import PartitionKeys, PointName
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.formats.restore_point import PartitionId
+from strandline_tiered.restore.plan import FoundPartition, FoundTopic
+from strandline_tiered.stores.workers import run_workers
+from strandline_tiered.tails.chain import load_tail
+from strandline_tiered.tails.tail import StoredTail, TailHead
+
+_READS_AT_ONCE: Final = 16
+
+
+class UploadExtension:
+    """Extends the chosen partitions for which `applies` is true. Its methods raise ObjectStoreError."""
+
+    def __init__(
+        self, extender: Extender, listing: TailListing, applies: Callable[[PartitionId], bool]
+    ) -> None:
+        self._extender = extender
+        self._listing = listing
+        self._applies = applies
+        self._damaged = extender.download.damaged
+        self._stored = {
+            id_of(partition.keys): partition
+            for topic in extender.topics.values()
+            for partition in topic.partitions
+        }
+        self.goals: dict[PartitionId, Goal] = {}
+        self.highest: StoredTail | None = None
+        """The highest usable tail."""
+        self.incomplete: set[PartitionKeys] = set()
+        """The partitions that did not reach their goals."""
+
+    @property
+    def problem(self) -> str:
+        """Why a tail that the restore needs cannot be used, or an empty string."""
+        problems = {**self._listing.unusable, **self._damaged}
+        if self.highest is not None and not self.incomplete:
+            problems = {name: problem for name, problem in problems.items() if name > self.highest.head.name}
+        return self._listing.denial or (problems[min(problems)] if problems else "")
+
+    async def run(self, topics: Sequence[FoundTopic]) -> list[FoundTopic]:
+        """Download the tails that add to the newest manifests, and return the topics with the extended partitions."""
+        # A damaged tail sets no goals, so the choice is repeated until no further damage shows.
+        while True:
+            needed = await self._choose_goals()
+            damaged_count = len(self._damaged)
+            await self._extender.download.fetch(needed)
+            if len(self._damaged) == damaged_count:
+                break
+        extended: list[FoundPartition] = []
+        remaining = iter(self.goals)
+
+        async def work() -> None:
+            for partition in remaining:
+                result = await self.extend(self._stored_of(partition))
+                extended.append(result)
+
+        await run_workers(_READS_AT_ONCE, work)
+        return with_partitions(self._listing.cluster_id, topics, extended, self.highest)
+
+    async def extend(self, stored: FoundPartition) -> FoundPartition:
+        """Extend a partition. After `run`, the caller may repeat this with a newer manifest."""
+        goal = self.goals.get(id_of(stored.keys))
+        self.incomplete.discard(stored.keys)
+        if goal is None or stored.problem or (stored.manifest and _supersedes(stored.manifest, goal)):
+            return stored
+        extended, is_whole = await self._extender.extend(stored, goal, keeps_commits=True)
+        if not is_whole:
+            self.incomplete.add(stored.keys)
+        return extended
+
+    def _stored_of(self, partition: PartitionId) -> FoundPartition:
+        topic_id, index = partition
+        keys = self._extender.topics[topic_id].keys.partition(index)
+        return self._stored.get(partition) or FoundPartition(keys, highest_epoch=0)
+
+    async def _choose_goals(self) -> list[TailHead]:
+        """Set `goals` and `highest`, and return the tails to download. Reads back only until the manifests are reached."""
+        self.goals, self.highest = {}, None
+        pending: set[PartitionId] = set()
+        needed = []
+        async with contextlib.aclosing(self._tails_from_highest()) as tails:
+            async for tail in tails:
+                if self.highest is None:
+                    self.highest, pending = tail, self._partitions_known_at(tail)
+                pending = {partition for partition in pending if self._may_be_in(partition, tail)}
+                for partition in pending.intersection(tail.ends):
+                    self.goals.setdefault(partition, Goal.of(tail, partition))
+                    if tail.ends[partition].offset <= self._first_needed_offset(partition):
+                        pending.remove(partition)
+                if not pending.isdisjoint(tail.ends):
+                    needed.append(tail.head)
+                if not pending:
+                    break
+        return needed
+
+    def _partitions_known_at(self, tail: StoredTail) -> set[PartitionId]:
+        known = {*tail.ends, *tail.uncovered}
+        for topic_id, topic in self._extender.topics.items():
+            count = topic.manifest.partitions if topic.manifest is not None else 0
+            known.update((topic_id, index) for index in range(count))
+        return set(filter(self._applies, known))
+
+    def _may_be_in(self, partition: PartitionId, tail: StoredTail) -> bool:
+        """Whether this tail or a lower one may have wanted records of a partition."""
+        is_created_later = (
+            partition in self.goals and partition not in tail.ends and partition not in tail.uncovered
+        )
+        return self._extender.is_wanted(partition, tail.head.name) and not is_created_later
+
+    def _first_needed_offset(self, partition: PartitionId) -> int:
+        manifest = self._stored_of(partition).manifest
+        return max(manifest.upload_from if manifest else 0, self.goals[partition].end.log_start)
+
+    async def _tails_from_highest(self) -> AsyncGenerator[StoredTail]:
+        names = [name for name in reversed(list(self._listing.whole)) if name not in self._damaged]
+        for first in range(0, len(names), _READS_AT_ONCE):
+            for tail in await self._load(names[first : first + _READS_AT_ONCE]):
+                yield tail
+
+    async def _load(self, names: Sequence[PointName]) -> list[StoredTail]:
+        """Return the readable tails in the order of `names`, and note the others as damaged."""
+        source, remaining = self._extender.source, iter(names)
+        tails: dict[PointName, StoredTail] = {}
+
+        async def work() -> None:
+            for name in remaining:
+                try:
+                    tails[name] = await load_tail(source.bucket, source.cluster_id, name)
+                except UNREADABLE as error:
+                    self._damaged[name] = describe_unreadable(error, name.tail_key(source.cluster_id))
+
+        await run_workers(len(names), work)
+        return [tails[name] for name in names if name in tails]
+
+
+def _supersedes(manifest: Manifest, goal: Goal) -> bool:
+    """Whether a manifest is later than the goal's tail. It may be of another branch, to which that tail does not apply."""
+    if goal.end.epoch == NO_EPOCH:
+        return manifest.written_at_ms > goal.taken_at_ms
+    return bool(manifest.epochs) and manifest.epochs[-1].epoch > goal.end.epoch

@@ -1,0 +1,103 @@
+"""Copies the cluster `OLD` as a restore does, and reads the copy without a broker."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from tests.harness.tiered.bucket_support import NEW, OLD, WRITTEN_MS
+
+from strandline_broker.log.producers import decode as decode_producers
+from strandline_broker.log.state.transactions import decode_aborted
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_broker.wire.batch import iter_batches, iter_records
+from strandline_cli.restore.access import RestoredAccess
+from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.report import Report
+from strandline_cli.restore.source import Source
+from strandline_cluster.bucket.restore_status import RecoveryTarget
+from strandline_tiered.formats.manifest import Manifest, check
+from strandline_tiered.formats.segment_object import parse_tail
+from strandline_tiered.reading.segment_check import check_deeply
+from strandline_tiered.restore.cluster_catalog import read_stored_cluster
+from strandline_tiered.restore.cluster_reader import read_partition
+from strandline_tiered.restore.plan import Choice
+
+POINT, NEWEST = RecoveryTarget.POINT, RecoveryTarget.NEWEST
+
+
+class CopiedLog(NamedTuple):
+    """One partition of the copy."""
+
+    manifest: Manifest
+    values: list[bytes]
+    """What a `read_committed` consumer gets if it trusts each object's own list of aborted transactions."""
+    aborted: list
+    """The entries of all those lists, without repetitions."""
+    open_producers: list[int]
+    """The producers whose transactions the new leader must end."""
+
+    @property
+    def offsets(self):
+        return [int(value.partition(b"@")[0]) for value in self.values]
+
+
+async def planned(
+    store, target=POINT, *, into=None, point_time="", choice=None, attempt=1, **options
+) -> Copy:
+    """Prepare a copy within `store`, or into the bucket `into`."""
+    stored = await read_stored_cluster(store, OLD)
+    source = Source(store, stored, stored.record, is_elsewhere=into is not None, point_time=point_time)
+    copy = Copy(
+        source,
+        store if into is None else into,
+        NEW,
+        choice=choice or Choice(),
+        attempt=attempt,
+        started_at_ms=WRITTEN_MS,
+        target=target,
+        **options,
+    )
+    await copy.prepare()
+    return copy
+
+
+async def copied(store, target=POINT, **options) -> Copy:
+    copy = await planned(store, target, **options)
+    await copy.run()
+    return copy
+
+
+def report_of(copy: Copy) -> Report:
+    return Report(copy, RestoredAccess(0, 0, 0, ()), 3, is_done=True)
+
+
+async def copy_of(copy: Copy, log) -> CopiedLog:
+    """Verify every object of a `BuiltLog`'s copy, and read it."""
+    keys = log.keys._replace(cluster_id=NEW)
+    manifest = (await read_partition(copy.bucket, keys)).manifest
+    check(manifest)
+    values, all_aborted, producers = [], set(), []
+    for entry in manifest.entries:
+        await check_deeply(copy.bucket, keys, entry, BatchCheck, with_indexes=True)
+        content = await copy.bucket.get(entry.key(keys))
+        companions = parse_tail(content, len(content)).companions
+        aborted = decode_aborted(companions.aborted_transactions)
+        batches = list(iter_batches(content[: entry.log_bytes]))
+        assert batches[-1][1].next_offset == entry.end_offset, "a reader needs a batch for the last offset"
+        assert batches[-1][1].leader_epoch < manifest.name.leader_epoch
+        for position, header in batches:
+            if not header.is_control and not any(_aborts(abort, header) for abort in aborted):
+                records = iter_records(content[position : position + header.size])
+                first_offset = max(entry.start_offset, manifest.log_start)
+                values += [record.value.rstrip() for record in records if record.offset >= first_offset]
+        all_aborted.update(aborted)
+        producers = decode_producers(companions.producers) if companions.producers else []
+    open_producers = [producer.producer_id for producer in producers if producer.txn_first_offset >= 0]
+    return CopiedLog(manifest, values, sorted(all_aborted), open_producers)
+
+
+def _aborts(abort, header):
+    return (
+        abort.producer_id == header.producer_id
+        and abort.first_offset <= header.base_offset <= abort.last_offset
+    )
