@@ -191,6 +191,8 @@ def test_tails_supplied_the_records(disaster: Disaster) -> None:
     print(f"{from_tails_count} records are in no segment; segments alone lack {loss_without_tails_s:.1f} s")
     assert loss_without_tails_s > POINT_AGE_S - MAX_LOSS_S, "the deletion has caused a point or an upload"
     assert from_tails_count > 0
+    point = disaster.report["point"]
+    assert _unix_time(point["time"]) - _unix_time(point["baseTime"]) > POINT_AGE_S - MAX_LOSS_S
 
 
 def test_transactions_are_whole(disaster: Disaster) -> None:
