@@ -668,8 +668,11 @@ class Tiering:
         if not log.active.base_offset < offset < log.end_offset:
             offset = log.active.base_offset
         deadline_ms = self._upload_deadline_ms(log)
-        remaining_s = self._ms_until_deadline(archiver.partition, offset) / 1000
+        age_ms = self._age_ms(log, offset)
+        remaining_s = (deadline_ms - age_ms) / 1000
         lead_s = max_lead_s(deadline_ms / 1000, self._point_interval_ms() / 1000)
+        if remaining_s < lead_s:
+            remaining_s = self._ms_until_deadline(archiver.partition, age_ms) / 1000
         if remaining_s < lead_s and not self.has_blocked_backlog(archiver):
             self._near_deadline[deadline_ms][_ActiveSegment(archiver, log.active.base_offset)] = remaining_s
 
@@ -705,9 +708,8 @@ class Tiering:
         """Return for how long a disaster would have lost a record of this age that no manifest lists."""
         return age_ms if self._age_limit is None else self._age_limit.apply(partition, age_ms)
 
-    def _ms_until_deadline(self, partition: Partition, offset: int) -> int:
+    def _ms_until_deadline(self, partition: Partition, age_ms: int) -> int:
         """Return the time until a record must be sealed. Tails extend the upload deadline, but not `segment.ms`."""
-        age_ms = self._age_ms(partition.log, offset)
         return min(
             self._config.tiering_max_unuploaded_age_ms - self._unprotected_age_ms(partition, age_ms),
             partition.log.config.roll_ms - age_ms,

@@ -195,7 +195,7 @@ class MergedObject:
         start, end = self.entries[0].start_offset, self.entries[-1].end_offset
         # DeleteRecords can make an entry start within a batch.
         base = min(start, self._first.first_header.base_offset)
-        offset_entries, time_entries = _index_entries(log, index_interval_bytes)
+        offset_entries, time_entries = index_entries(log, index_interval_bytes)
         offset_index, time_index = encode_indexes(base, offset_entries, time_entries)
         companions = self._last.companions._replace(
             offset_index=offset_index,
@@ -214,7 +214,7 @@ class MergedObject:
         return entry, content
 
 
-def _index_entries(log: bytes, interval_bytes: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+def index_entries(log: bytes, interval_bytes: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
     """Return the entries of a log's offset index and time index, in the forms of `Tail.index_entries`.
 
     As in a sealed segment, the time index has the largest timestamp up to each indexed batch, and up to the log's end.

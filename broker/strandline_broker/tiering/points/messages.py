@@ -59,6 +59,8 @@ class Step(StrEnum):
     """From any broker to the writer: take a point now."""
     PREPARE_TAIL = "PrepareTail"
     """Prepare for a tail. Brokers before format 10 reject this name, so they cannot mistake a tail for a point."""
+    DIGEST = "Digest"
+    """After a tail's Release, to a broker that has replicas but leads nothing: return only the digest."""
 
 
 class Request(NamedTuple):
@@ -143,7 +145,7 @@ class Response(NamedTuple):
     object_sizes: tuple[int, ...] = ()
     """After a tail's last Collect, the sizes of the broker's `.batches` objects."""
     digest: str = ""
-    """After a tail's Release, the digest of the leaders in the broker's view. It is empty if that view is frozen."""
+    """After a tail's Release or Digest, the digest of the broker's view. It is empty if that view is frozen."""
     delay_ms: int = 0
     """For a tail, how long the broker has delayed commits since it last reported that."""
     ends_chain: bool = False

@@ -165,6 +165,8 @@ class Participant:
         return response._replace(delay_ms=delay_ms)
 
     async def _serve(self, request: Request) -> Response:
+        if request.step is Step.DIGEST:
+            return Response(digest=await self._digests.of_view())
         attempt = self._attempts.get(request.name)
         if request.step in (Step.PREPARE, Step.PREPARE_TAIL) and request.name > self._newest_prepared:
             attempt = self._begin(request)

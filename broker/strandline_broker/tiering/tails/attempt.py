@@ -5,6 +5,7 @@ The steps are those of a restore point. But a tail covers every partition that i
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING
 
@@ -23,7 +24,7 @@ from strandline_tiered.formats.restore_point import OPTED_OUT
 from strandline_tiered.tails.tail import BatchesRef, StoredTail, TailHead
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from strandline_broker.tiering.points.messages import Links
     from strandline_broker.tiering.tails.leaders import LeaderDigests
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 DELETED = "deleted"
 """The reason for leaving out a topic that is deleted, but not purged."""
+DIGEST_TIMEOUT_S = 1.0
 
 
 class TailAttempt(BaseAttempt):
@@ -110,11 +112,24 @@ class TailAttempt(BaseAttempt):
     async def _verify(self) -> None:
         """List the PartitionSets only if the brokers' digests cannot rule out a new leader."""
         slices = self._slices.values()
-        replica_brokers = {
-            broker_id for part in slices for state, _ in part.groups for broker_id in state.replicas
-        }
-        if not may_skip_list(await self._digests.of_slices(slices), self._released_digests, replica_brokers):
+        states = [state for part in slices for state, _ in part.groups]
+        replica_brokers = {broker_id for state in states for broker_id in state.replicas}
+        # A broker that is in no ISR is probably unavailable, so a request to it would only cost time.
+        if replica_brokers <= {broker_id for state in states for broker_id in state.isr_ids}:
+            await self._request_digests(sorted(replica_brokers.difference(self.brokers)))
+        expected = await self._digests.of_slices(slices)
+        if not may_skip_list(expected, self._released_digests, replica_brokers):
             await super()._verify()
+
+    async def _request_digests(self, brokers: Sequence[int]) -> None:
+        """Add the digests of brokers that lead nothing. If one is missing, the list decides."""
+        if not brokers:
+            return
+        try:
+            async with asyncio.timeout(DIGEST_TIMEOUT_S):
+                await self._send_step(Step.DIGEST, brokers)
+        except (AttemptError, TimeoutError):
+            self._links.close()  # A connection is broken, or still owes its response.
 
     def _on_collected(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():

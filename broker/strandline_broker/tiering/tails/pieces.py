@@ -35,7 +35,7 @@ def check_continuation(partition: Partition, previous: LogEnd, end: LogEnd) -> N
     # If no earlier record is left, a restore drops all that earlier tails have of this partition.
     if end.log_start < previous.offset:
         _check_epoch(partition, previous)
-        _check_removals(partition, previous)
+    _check_removals(partition, max(previous.offset, end.log_start))
 
 
 def _check_epoch(partition: Partition, previous: LogEnd) -> None:
@@ -45,8 +45,9 @@ def _check_epoch(partition: Partition, previous: LogEnd) -> None:
         )
 
 
-def _check_removals(partition: Partition, previous: LogEnd) -> None:
-    if partition.log.compaction.offsets.removed_below > previous.offset:
+def _check_removals(partition: Partition, first_offset: int) -> None:
+    """Require every tombstone from `first_offset` on, because a manifest or an earlier piece may have its value."""
+    if partition.log.compaction.offsets.removed_below > first_offset:
         raise ChainEndedError(
             f"compaction has removed a tombstone or marker from {_label(partition)} before a tail had it"
         )
@@ -64,9 +65,9 @@ class PieceReader:
         self._partition = partition
         self._previous = previous
         self._end = end
-        self._removals = partition.log.compaction.offsets.removals
+        self._first_offset = max(previous.offset, end.log_start)
         # The next offset to read, and the leader epoch of the record before it.
-        self._offset = max(previous.offset, end.log_start)
+        self._offset = self._first_offset
         self._epoch = previous.epoch if end.log_start < previous.offset else NO_EPOCH
         self.batch_count = 0
         """The number of batches in the last piece."""
@@ -78,13 +79,16 @@ class PieceReader:
 
     async def read(self) -> Piece:
         """Return the next piece. Raises AttemptError."""
+        log = self._partition.log
         try:
             piece = self._verify(await self._read_batches())
         except (KafkaError, RemoteError, DecodeError, OSError) as error:
+            if isinstance(error, DecodeError) and self._offset >= log.start_offset:
+                log.report_damage(self._offset)
             raise AttemptError(
                 f"it cannot read {_label(self._partition)} from offset {self._offset}: {error}"
             ) from error
-        self._check_cleaner()
+        _check_removals(self._partition, self._first_offset)  # The cleaner may have finished during the read.
         return piece
 
     async def _read_batches(self) -> bytes:
@@ -127,10 +131,3 @@ class PieceReader:
                 f"the next batch has the offsets {header.base_offset} to {header.last_offset} "
                 f"and the leader epoch {header.leader_epoch}"
             )
-
-    def _check_cleaner(self) -> None:
-        """Raise AttemptError if an earlier piece may have a value whose tombstone the cleaner has removed since."""
-        offsets = self._partition.log.compaction.offsets
-        first_offset = max(self._previous.offset, self._end.log_start)
-        if offsets.removals != self._removals and offsets.removed_below > first_offset:
-            raise AttemptError(f"{_label(self._partition)} was compacted while it was read")

@@ -18,7 +18,7 @@ from uuid import uuid5
 from crc32c import crc32c
 
 from strandline_broker.log.state.transactions import AbortedTransaction, Transactions, encode_aborted
-from strandline_broker.tiering.merging.joining import _index_entries
+from strandline_broker.tiering.merging.joining import index_entries
 from strandline_broker.wire.batch import NO_TIMESTAMP, BatchHeader, build_batch, iter_batches, read_header
 from strandline_cli.restore.tails.download import is_commit_marker
 from strandline_cli.restore.tails.joining import Continuation
@@ -194,7 +194,7 @@ class SegmentBuilder:
         log = b"".join(map(self._scratch.read, draft.extents))
         first_header = read_header(log)
         base_offset, epoch = min(draft.start_offset, first_header.base_offset), draft.epochs[-1].epoch
-        offset_entries, time_entries = _index_entries(log, _INDEX_INTERVAL_BYTES)
+        offset_entries, time_entries = index_entries(log, _INDEX_INTERVAL_BYTES)
         max_timestamp = time_entries[-1][0] if time_entries else NO_TIMESTAMP
         timestamps = first_header.max_timestamp, max_timestamp
         companions = Companions(
