@@ -1,0 +1,288 @@
+"""Brokers take tails at their interval, catch up after failures, and say when they cannot."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+from tests.harness.brokers.in_process import eventually, now, until
+from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
+from tests.harness.tails.observing import (
+    POINT_INTERVAL_S,
+    TAIL_INTERVAL_S,
+    CountedStore,
+    chain_of,
+    next_point,
+    restorable_age_s,
+    with_tails,
+    writing,
+)
+from tests.harness.txn.cluster import create, delete, leader_of, undelete
+from tests.virtual.faulty_store import Kind
+
+from strandline_broker.server import registration
+from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.tails import live_chain, part
+from strandline_broker.tiering.tails.writer import DELAY_SHARE
+from strandline_broker.wire.batch import iter_batches
+from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.tails.chain import load_batches
+
+FRESH_S = TAIL_INTERVAL_S + 1
+RARE_POINTS_S = 600
+
+
+async def tailed_offsets(cluster):
+    """Return the base offsets of all batches in the chain."""
+    offsets = []
+    for head in (await chain_of(cluster)).heads:
+        for ref in head.objects:
+            for piece in (await load_batches(cluster.memory, cluster.cluster_id, head, ref)).pieces:
+                offsets += [header.base_offset for _, header in iter_batches(piece.data)]
+    return offsets
+
+
+async def becomes_fresh(cluster):
+    await eventually(lambda: restorable_age_s(cluster), lambda age_s: age_s < 0.5)
+
+
+async def test_tails_turn_the_points_on_and_store_each_batch_once_without_a_roll(tmp_path):
+    async with with_tails(tmp_path, interval_s=None) as cluster:
+        await cluster.create("t")
+        for _ in range(3):
+            await cluster.write("t", b"a", b"b")
+            await asyncio.sleep(FRESH_S)
+        assert await tailed_offsets(cluster) == list(range(6))
+        assert not cluster.keys(".seg")
+
+
+async def test_a_cluster_without_the_setting_stores_nothing_for_tails(tmp_path):
+    async with source(tmp_path) as cluster:
+        await cluster.create("t")
+        await cluster.write("t", b"a")
+        point = await cluster.take_point()
+        assert not cluster.keys("/tails/")
+        assert b"ends" not in cluster.memory.objects[point.name.key(cluster.cluster_id)]
+        assert "tail" not in cluster.three.made.controller.view.state.restore_point.lower()
+
+
+async def store_requests(directory, minutes, **settings):
+    """Return the requests that idle brokers send to the cluster store."""
+    directory.mkdir()
+    counts = Counter()
+    async with source(directory, RARE_POINTS_S, lease_renew_ms="1500", rebalance=True, **settings) as cluster:
+        await cluster.create("t", partitions=3)
+        for broker in cluster.three.brokers.values():
+            counted = CountedStore(cluster.store, counts)
+            broker.view._store = broker.points._announcer._store = broker.points.writer._store = counted
+        await asyncio.sleep(15)
+        counts.clear()
+        await asyncio.sleep(minutes * 60)
+        return Counter(counts), len(cluster.keys(".tail"))
+
+
+async def test_tails_cost_one_read_and_one_write_of_the_cluster_state_a_minute_and_no_list(tmp_path):
+    without, _ = await store_requests(tmp_path / "off", 2)
+    counts, tails = await store_requests(tmp_path / "on", 2, tiering_tail_interval_ms="10000")
+    assert tails >= 13
+    assert counts - without == {("get", CLUSTER_STATE): 2, ("patch_if", CLUSTER_STATE): 2}
+    assert not counts["list", PARTITION_SET]
+
+
+async def test_a_broker_that_leads_nothing_causes_no_list(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        other = next(
+            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
+        )
+        await cluster.three.stop(other)
+        await cluster.three.start(other)
+        await asyncio.sleep(10)
+        counts = Counter()
+        cluster.writer.view._store = CountedStore(cluster.store, counts)
+        await asyncio.sleep(3 * FRESH_S)
+        assert other not in {ref.broker_id for ref in (await chain_of(cluster)).heads[-1].objects}
+        assert await restorable_age_s(cluster) < FRESH_S
+        assert not counts["list", PARTITION_SET]
+
+
+async def test_a_damaged_batch_is_repaired_before_a_tail_has_it(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        await becomes_fresh(cluster)
+        await cluster.write("t", b"<intact>")
+        leader = await leader_of(cluster.three, "t")
+        segment = leader.replicas.partition("t", 0).log.active
+        segment.file.pwrite(b"<broken>", segment.file.pread(segment.size, 0).index(b"<intact>"))
+        segment.shared_read = None
+        await eventually(lambda: tailed_offsets(cluster), lambda offsets: offsets == [0])
+        stored = b"".join(cluster.memory.objects[key] for key in cluster.keys("/tails/"))
+        assert (b"<intact>" in stored, b"<broken>" in stored) == (True, False)
+
+
+async def test_a_tail_catches_up_with_records_that_were_offloaded_meanwhile(tmp_path, monkeypatch):
+    monkeypatch.setattr(part, "MAX_BATCHES_BYTES", 500)
+    async with with_tails(tmp_path, RARE_POINTS_S, log_retention_check_interval_ms="500") as cluster:
+        await cluster.create("t", config=SMALL_SEGMENTS | {"local.retention.bytes": "1"})
+        await becomes_fresh(cluster)
+        cluster.faulty.plan = Failing("/tails/")
+        await cluster.write("t", *[b"x" * 100] * 20)
+        log = (await leader_of(cluster.three, "t")).replicas.partition("t", 0).log
+        await until(lambda: log.start_offset > 10)
+        cluster.faulty.plan = None
+        await becomes_fresh(cluster)
+        assert await tailed_offsets(cluster) == list(range(20))
+        assert max(ref.number for head in (await chain_of(cluster)).heads for ref in head.objects) > 3
+
+
+async def test_a_denied_prefix_shows_within_a_minute_and_clears(tmp_path):
+    async with with_tails(tmp_path, tiering_tail_interval_ms="10000") as cluster:
+        await becomes_fresh(cluster)
+        cluster.faulty.plan, denied_at = Failing("/tails/", Kind.REFUSED), now()
+        await asyncio.sleep(25)
+        await eventually(cluster.status, lambda status: "cannot write to the bucket" in status["message"])
+        assert now() - denied_at < 60
+        for _ in range(2):  # Each point starts a chain, which must not hide the problem.
+            await next_point(cluster)
+            await asyncio.sleep(2)
+            assert "cannot write to the bucket" in (await cluster.status())["message"]
+        cluster.faulty.plan = None
+        await until(lambda: not cluster.state.tail_problem)
+        assert (await chain_of(cluster)).heads
+
+
+async def test_a_new_writer_continues_the_chain(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        await cluster.write("t", b"a")
+        await asyncio.sleep(FRESH_S)
+        point, former = cluster.state.name, cluster.writer.config.broker_id
+        await cluster.three.crash(former)
+        await cluster.write("t", b"b")
+        await eventually(lambda: tailed_offsets(cluster), lambda offsets: offsets == [0, 1])
+        assert cluster.state.name == point
+
+
+@pytest.mark.parametrize("suffix", [".batches", ".tail"])
+async def test_a_lost_object_is_replaced_within_one_interval_of_the_points(tmp_path, suffix):
+    async with with_tails(tmp_path, tiering_tail_span_ms="3600000") as cluster:
+        await cluster.create("t")
+        await next_point(cluster)
+        point = cluster.state.name
+        await cluster.write("t", b"a", b"b")
+        await asyncio.sleep(2 * FRESH_S)
+        await cluster.memory.delete([min(cluster.keys(suffix))])
+        assert (await chain_of(cluster)).problem
+        await eventually(lambda: chain_of(cluster), lambda chain: not chain.problem)
+        await becomes_fresh(cluster)
+        # A point may have replaced the chain, because the writer continues only from a recent tail.
+        assert cluster.state.name != point or await tailed_offsets(cluster) == [0, 1]
+
+
+async def test_an_undelete_ends_the_chain_until_the_next_point(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await create(cluster.three, "t")
+        await delete(cluster.three, "t")
+        await asyncio.sleep(2 * FRESH_S)
+        assert await restorable_age_s(cluster) < FRESH_S
+        await undelete(cluster.three, "t")
+        await until(lambda: "the topic t was left out" in cluster.state.tail_problem)
+        await cluster.take_point()
+        await until(lambda: not cluster.state.tail_problem)
+        await asyncio.sleep(2 * FRESH_S)
+        assert await restorable_age_s(cluster) < FRESH_S
+
+
+async def test_a_chain_that_grows_too_large_stops_the_tails_and_says_so(tmp_path, monkeypatch):
+    monkeypatch.setattr(live_chain, "MAX_CHAIN_BYTES", 50_000)
+    async with with_tails(tmp_path) as cluster:
+        await cluster.create("t")
+        await cluster.write("t", b"x" * 60_000)
+        await until(lambda: cluster.state.are_tails_too_large)
+        assert cluster.writer.points.tails.report().is_too_large
+        await next_point(cluster)
+        await asyncio.sleep(2 * FRESH_S)
+        assert not cluster.keys("/tails/")
+        assert cluster.state.are_tails_too_large
+
+
+async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
+    pause_s = 0.4
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        producer, cut_at = await cluster.producer(), []
+
+        async def commit():
+            await producer.send("t", b"value")
+            await producer.end()
+
+        async def slow_cut(step, broker_id):
+            if step is Step.CUT and broker_id == 0:
+                cut_at.append(now())
+                commits.append(asyncio.ensure_future(commit()))
+                await asyncio.sleep(pause_s)
+
+        commits, cluster.before_step = [], slow_cut
+        while len(cut_at) < 8:
+            await asyncio.sleep(1)
+        await asyncio.gather(*commits)
+        assert cut_at[4] - cut_at[0] == pytest.approx(4 * TAIL_INTERVAL_S, abs=0.5)
+        assert cut_at[7] - cut_at[6] == pytest.approx(pause_s / DELAY_SHARE, rel=0.1)
+
+
+async def test_tails_stop_while_an_older_broker_runs(tmp_path, monkeypatch):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        other = next(
+            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
+        )
+        await cluster.three.stop(other)
+        with monkeypatch.context() as patch:
+            patch.setattr(registration, "FORMAT_VERSION", 9)
+            await cluster.three.start(other)
+            await until(lambda: not cluster.state.tail_interval_ms)
+            keys = cluster.keys("/tails/")
+            await asyncio.sleep(2 * FRESH_S)
+            assert cluster.keys("/tails/") == keys
+            await cluster.three.stop(other)
+        await cluster.three.start(other)
+        await becomes_fresh(cluster)
+
+
+async def test_removing_the_setting_and_a_flush_leave_no_tail(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        async with writing(cluster, "t"):
+            for broker_id in range(3):
+                await cluster.three.stop(broker_id)
+                await cluster.three.start(broker_id, tiering_tail_interval_ms="0")
+                await until(
+                    lambda: all(
+                        b.tiering.store.ownership.may_remove_objects for b in cluster.three.brokers.values()
+                    )
+                )
+        assert (await request_flush(cluster.store, "test", "now")).is_complete
+        await asyncio.sleep(1)
+        assert not cluster.keys("/tails/")
+        assert "tail" not in cluster.three.made.controller.view.state.restore_point.lower()
+
+
+async def test_turning_tails_on_takes_a_point_at_once(tmp_path):
+    async with source(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        for broker_id in range(3):
+            await cluster.three.stop(broker_id)
+            await cluster.three.start(broker_id, tiering_tail_interval_ms="2000")
+            await cluster.three.in_sync(3)
+        await until(lambda: cluster.state.tail_at_ms and not cluster.state.tail_problem)
+        assert (await load_newest_point(cluster.memory, cluster.cluster_id)).ends is not None
+
+
+async def test_points_keep_their_interval_without_a_span_and_delete_the_lower_tails(tmp_path):
+    async with with_tails(tmp_path) as cluster:
+        await next_point(cluster)
+        former_ms, former_keys = cluster.state.taken_at_ms, cluster.keys("/tails/")
+        await next_point(cluster)
+        await asyncio.sleep(1)
+        assert cluster.state.taken_at_ms - former_ms <= cluster.state.interval_ms == POINT_INTERVAL_S * 1000
+        assert not former_keys & cluster.keys("/tails/")
