@@ -141,8 +141,8 @@ async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIte
         assert view.past is not None
         try:
             source = await view.past.source(cluster_id)
-            # Gaps are allowed here, because `tier_inventory` reports the missing objects.
-            state = await read_source(source, RecoveryTarget.POINT, allows_gaps=True)
+            # Gaps are allowed here, because `tier_inventory` reports the missing objects. The verifier checks the tails.
+            state = await read_source(source, RecoveryTarget.POINT, allows_gaps=True, with_tails=False)
         except StalledError as error:
             yield Finding(root_prefix(cluster_id), error.problem)
             continue
