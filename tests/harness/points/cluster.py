@@ -43,6 +43,19 @@ class Failing:
         return Fault(self._kind) if operation == "put" and self._text in key else None
 
 
+def once_before(wanted_step, action):
+    """Return a hook that runs `action` before the first request of a step. All requests of that step wait for it."""
+    tasks = []
+
+    async def hook(step, _):
+        if step is wanted_step:
+            if not tasks:
+                tasks.append(asyncio.ensure_future(action()))
+            await tasks[0]
+
+    return hook
+
+
 class Source:
     """The cluster that will be lost. `before_step(step, broker_id)` is awaited before each request of the writer."""
 
@@ -65,17 +78,13 @@ class Source:
     async def status(self):
         return (await self.store.get(CLUSTER, "test"))["status"].get("restorePoint", {})
 
+    async def before_request(self, request, broker_id):
+        if self.before_step is not None:
+            await self.before_step(request.step, broker_id)
+
     def once_before(self, wanted_step, action):
         """Run `action` before the next request of a step. The requests to all brokers wait for it."""
-        tasks = []
-
-        async def hook(step, _):
-            if step is wanted_step:
-                if not tasks:
-                    tasks.append(asyncio.ensure_future(action()))
-                await tasks[0]
-
-        self.before_step = hook
+        self.before_step = once_before(wanted_step, action)
 
     async def create(self, *names, partitions=1, replicas=3, config=()):
         for name in names:
@@ -134,22 +143,22 @@ class Source:
 
 
 @contextlib.asynccontextmanager
-async def source(directory, interval_s=600, memory=None, **settings):
+async def source(directory, interval_s=600, memory=None, *, source_class=Source, **settings):
     """Yield a cluster that has taken its first point. Without `interval_s`, the setting has its default."""
     memory, send = memory or MemoryStore(), Links.send
     faulty = FaultyStore(memory, None)
     made = []
 
     async def hooked_send(links, broker_id, message):
-        if made and made[0].before_step is not None:
-            await made[0].before_step(message.step, broker_id)
+        if made:
+            await made[0].before_request(message, broker_id)
         return await send(links, broker_id, message)
 
     if interval_s is not None:
         settings["tiering_restore_point_interval_ms"] = str(interval_s * 1000)
     with patched([(Links, "send", hooked_send)]):
         async with trio(directory, bucket=faulty, **settings) as three:
-            made.append(Source(three, memory, faulty, directory))
+            made.append(source_class(three, memory, faulty, directory))
             if interval_s:
                 await until(lambda: made[0].state.name)
             yield made[0]
