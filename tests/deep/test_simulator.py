@@ -23,6 +23,7 @@ from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.store_mutants import STORE_MUTANTS
+from tests.simulation.combined.tail_mutants import TAIL_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE
 from tests.simulation.mutants import MUTANTS
@@ -38,6 +39,7 @@ SEEDS = {
     "mirrors": search.seeds(24, in_slice=1),
     "rollbacks": search.seeds(12, in_slice=1),
     "combined": search.seeds(24, in_slice=1),
+    "tails": search.seeds(8, in_slice=1),
     "calm": search.seeds(4, in_slice=1),
 }
 # For each mode without `EXAMPLES`, a number of seeds and the counts that these first seeds must exceed together.
@@ -61,6 +63,7 @@ MUTANTS_WITH_A_RULE = (
     | ROLLBACK_MUTANTS
     | SHARE_MUTANTS
     | STORE_MUTANTS
+    | TAIL_MUTANTS
     | VOLUME_MUTANTS
 )
 ALWAYS_RUN = ("hung-disk-keeps-leading", "damaged-segment-uploaded", "lost-object-not-repaired")
@@ -74,6 +77,7 @@ MUTANT_NAMES = sorted(
         *search.sample(COMBINED_MUTANTS, in_slice=2),
         *search.sample(EXCUSE_MUTANTS, in_slice=2),
         *search.sample(SHARE_MUTANTS, in_slice=2),
+        *search.sample(TAIL_MUTANTS, in_slice=1),
     }
 )
 MAX_TIMINGS = 8

@@ -17,6 +17,7 @@ from tests.simulation.combined.points import Points
 from tests.simulation.combined.racks import Racks
 from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.status import Status
+from tests.simulation.combined.tails import Tails
 from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.combined.upload_pauses import UploadPauses
 from tests.simulation.combined.volumes import Volumes
@@ -50,6 +51,7 @@ def original_schedule(number: int) -> Schedule:
             Points,
             Seals,
             Status,
+            Tails,
             UploadPauses,
             Volumes,
         ),
@@ -141,7 +143,7 @@ def test_a_trap_does_not_spring_after_the_faults_have_ended() -> None:
 
 def test_a_new_controller_does_not_replace_a_lost_internal_topic_that_no_status_has_recorded() -> None:
     """It created an empty `__transaction_state` before the brokers had reported the loss."""
-    schedule = draw_combined(COMBINED_SEEDS + 216, without=(Clocks, Addresses, IdSeries, Racks))
+    schedule = draw_combined(COMBINED_SEEDS + 216, without=(Clocks, Addresses, IdSeries, Racks, Tails))
     steps = tuple(entry for entry in schedule.steps if entry.at < 3.1)
     assert steps[-1].kind == "lose-partition-sets"
     verdict = run_schedule(dataclasses.replace(schedule, steps=steps, duration_s=5.0))

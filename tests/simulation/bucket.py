@@ -22,6 +22,7 @@ from tests.virtual.seams import EPOCH_MS
 from tests.virtual.versioned_store import VersionedStore
 
 from strandline_tiered.formats.keys import (
+    TAIL_SUFFIX,
     ClaimName,
     ManifestName,
     PageName,
@@ -33,6 +34,7 @@ from strandline_tiered.formats.keys import (
     parse_point_key,
     parse_record_key,
     parse_stamp_key,
+    parse_tail_key,
 )
 from strandline_tiered.stores.object_store import (
     Content,
@@ -66,6 +68,7 @@ RETRIES = RetryPolicy(deadline_s=8.0, attempt_timeout_s=2.0, longest_wait_s=2.0)
 _CLUSTER_KEY_PARSERS = (
     parse_record_key,
     parse_point_key,
+    parse_tail_key,
     parse_stamp_key,
     parse_contest_key,
     parse_inventory_key,
@@ -74,6 +77,8 @@ _KINDS = {SegmentName: "segment", ManifestName: "manifest", ClaimName: "claim", 
 
 REQUESTS = ("put segment", "put manifest", "put claim", "put page", "list", "get", "delete")
 """The kinds of requests for which there are traps."""
+TAIL_REQUESTS = ("put batches", "put tail")
+"""The further kinds in schedules with tails."""
 
 
 @dataclass
@@ -109,6 +114,8 @@ class Bucket:
         """The next put of each of these kinds of requests stores a flipped bit, and reports success."""
         self.on_stored: Callable[[ParsedKey, bytes], None] | None = None
         self.on_deleted: Callable[[ParsedKey], None] | None = None
+        self.on_cluster_object: Callable[[str, bytes | None], None] = lambda key, data: None
+        """Called when an object outside the topics is stored, and with None when it is deleted."""
         self.checks_checksums = True
         self.traps: list[Trap] = []
         self.context = contextvars.Context()
@@ -221,6 +228,8 @@ class Bucket:
             tell(parsed)
         elif not any(parse(key) for parse in _CLUSTER_KEY_PARSERS):
             self.journal.violation("unknown key", key)
+        else:
+            self.on_cluster_object(key, self.objects.get(key))
 
     def trap_for(self, operation: str, key: str) -> Trap | None:
         """Return the trap that a request triggers."""
@@ -385,9 +394,11 @@ async def _turn(loop: VirtualLoop) -> None:
 
 
 def kind_of(operation: str, key: str) -> str:
-    """Return the kind of a request. Only the kinds in REQUESTS are relevant."""
+    """Return the kind of a request. Only the kinds in REQUESTS and TAIL_REQUESTS are relevant."""
     if operation != "put":
         return operation
+    if parse_tail_key(key) is not None:
+        return "put tail" if key.endswith(TAIL_SUFFIX) else "put batches"
     parsed = parse_key(key)
     return f"put {_KINDS.get(type(parsed.name), 'other') if parsed is not None else 'other'}"
 

@@ -127,7 +127,10 @@ class Ledger:
         footer = verify_segment(PartsSource([data])).footer
         if (footer.info.base_offset, footer.info.leader_epoch) != name[:2]:
             self._violation("unreadable object", f"{name} of {partition} calls itself {footer.info}")
-        log = data[: footer.log_bytes]
+        self.check_upload(partition, data[: footer.log_bytes], name)
+
+    def check_upload(self, partition: TopicPartition, log: bytes, name: object) -> None:
+        """Check that the batches of a segment or of a tail are intact and committed."""
         if not _is_intact(log):
             self._violation("damaged upload", f"{name} of {partition} has a batch that fails its checksum")
         elif partition[0] not in self.journal.unclean:

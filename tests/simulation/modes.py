@@ -6,7 +6,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.simulation.calm.schedule import CALM_SEEDS, draw_calm
-from tests.simulation.combined.mode import COMBINED_SEEDS, ROLLBACK_SEEDS, draw_combined, draw_rollbacks
+from tests.simulation.combined.mode import (
+    COMBINED_SEEDS,
+    ROLLBACK_SEEDS,
+    TAIL_SEEDS,
+    draw_combined,
+    draw_rollbacks,
+    draw_tails,
+)
 from tests.simulation.mirroring.schedule import MIRROR_SEEDS, draw_mirrors
 from tests.simulation.scaling_schedule import SCALING_SEEDS, draw_scaling
 from tests.simulation.schedule import Schedule, draw
@@ -39,6 +46,7 @@ MODES = {
         ROLLBACK_SEEDS, draw_rollbacks, "combined, and a directory, a volume or the store is restored"
     ),
     "calm": Mode(CALM_SEEDS, draw_calm, "restarts, updates, moves and equal overload, without a fault"),
+    "tails": Mode(TAIL_SEEDS, draw_tails, "combined, and every schedule takes tails"),
 }
 
 

@@ -16,6 +16,7 @@ from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.store_mutants import STORE_MUTANTS
+from tests.simulation.combined.tail_mutants import TAIL_MUTANTS
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.mutant import Mutant, step
 from tests.simulation.schedule import Step
@@ -277,6 +278,7 @@ MUTANTS: dict[str, Mutant] = {
     **COMBINED_MUTANTS,
     **SHARE_MUTANTS,
     **STORE_MUTANTS,
+    **TAIL_MUTANTS,
     **VOLUME_MUTANTS,
     **ROLLBACK_MUTANTS,
     **EXCUSE_MUTANTS,

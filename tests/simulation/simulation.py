@@ -228,6 +228,7 @@ class Simulation:
         """Start the cluster as it runs on Kubernetes, and run the steps of a calm schedule."""
         cluster = self.cluster
         cluster.use_default_timeouts()
+        cluster.broker_settings |= schedule.settings
         cluster.use_pods(DNS_TTL_S, pins_peers=schedule.pins_peers)
         checks = CalmChecks(cluster, self._client)
         with patched(checks.patches()):

@@ -7,13 +7,17 @@ files. If a seed ran twice, only the later run is counted.
 from __future__ import annotations
 
 import json
+import statistics
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from tests.simulation.batch import COUNTED_FAULTS, Result
+from tests.simulation.chain_ends import CHAIN_ENDED
 from tests.simulation.combined.mode import COMBINED_COUNTS
+from tests.simulation.combined.points import LOST_TIME
+from tests.simulation.combined.tails import Tails
 from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
 
 _SHOWN = (
@@ -48,6 +52,9 @@ class Summary:
         self._virtual_s: list[float] = []
         self._operations: list[int] = []
         self._faults: list[int] = []
+        self._with_tails = 0
+        self._lost_ms: list[tuple[int, int]] = []
+        """The lost time of each restore in a schedule with tails, and the seed."""
 
     def add(self, result: Result) -> None:
         """Add the result of one schedule."""
@@ -58,6 +65,10 @@ class Summary:
         self._virtual_s.append(result.virtual_s)
         self._operations.append(result.operations)
         self._faults.append(result.faults)
+        self._with_tails += bool(result.counts["tails stored"])
+        for name, count in result.counts.items():
+            if name.startswith(LOST_TIME):
+                self._lost_ms += [(int(name.removeprefix(LOST_TIME)), result.seed)] * count
         if not result.ok:
             self.failed.append(result.seed)
 
@@ -80,9 +91,12 @@ class Summary:
         if self.counts["batches copied"]:
             yield "mirrors: " + ", ".join(f"{name} {self.counts[name]:,}" for name in MIRROR_COUNTS)
         elif self.counts["replicas replayed"]:
-            yield "combined: " + ", ".join(f"{name} {self.counts[name]:,}" for name in COMBINED_COUNTS)
+            names = (name for name in COMBINED_COUNTS if name not in Tails.counts)
+            yield "combined: " + ", ".join(f"{name} {self.counts[name]:,}" for name in names)
         elif self.counts["clients with a transactional id"]:
             yield ", ".join(f"{name} {self.counts[name]:,}" for name in _TRANSACTIONS)
+        if self._with_tails:
+            yield from self._tail_lines()
         for title, wanted in (("faults", True), ("administration", False)):
             kinds = [
                 (name.removeprefix("fault "), count)
@@ -93,6 +107,23 @@ class Summary:
                 yield f"{title}: " + ", ".join(f"{name} {count:,}" for name, count in kinds)
         if self.failed:
             yield f"failing seeds: {' '.join(map(str, sorted(self.failed)))}"
+
+    def _tail_lines(self) -> Iterator[str]:
+        shown = ", ".join(f"{name} {self.counts[name]:,}" for name in Tails.counts)
+        yield f"tails: in {self._with_tails:,} schedules; {shown}"
+        causes = [
+            f"{name.removeprefix(CHAIN_ENDED)} {count:,}"
+            for name, count in sorted(self.counts.items())
+            if name.startswith(CHAIN_ENDED)
+        ]
+        yield f"chains ended: {', '.join(causes) or 'none'}"
+        if self._lost_ms:
+            largest_ms, seed = max(self._lost_ms)
+            median_ms = statistics.median(lost_ms for lost_ms, _ in self._lost_ms)
+            yield (
+                f"time lost in {len(self._lost_ms):,} disasters: median {median_ms / 1000:.1f} s, "
+                f"largest {largest_ms / 1000:.1f} s (seed {seed})"
+            )
 
 
 def _spread(values: list[int]) -> str:

@@ -12,19 +12,22 @@ from typing import TYPE_CHECKING
 
 from tests.simulation import messages
 from tests.simulation.calm.schedule import CANARY, FIRST_STEP_S
+from tests.simulation.chain_ends import observe_chain_ends
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.producer import REQUEST_TIMEOUT_MS
-from tests.simulation.rack_fetcher import RackFetcher
+from tests.simulation.rack_fetcher import RackFetcher, rack_of
 from tests.simulation.schedule import BROKERS
 
 from strandline_broker.problems import Kind
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER
-from strandline_cluster.reports.reasons import Reason
+from strandline_cluster.reports.reasons import POSITIVE, Reason
 from strandline_operator.controller.brokers.liveness import LivenessTracker
+from strandline_tiered.formats.keys import TAIL_SUFFIX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from tests.harness.mutation.patching import Patch
     from tests.simulation.client import SimClient
@@ -34,7 +37,9 @@ DEMOTED = "healthy broker demoted"
 DECLARED_DEAD = "live broker declared dead"
 BLAMED = "healthy part blamed"
 PAUSED = "client paused"
+TAILS_INTERRUPTED = "tails interrupted"
 MAX_PAUSE_S = 2.0
+MAX_TAIL_GAP_S = 30.0
 _LASTING_S = 10.0
 _CATCH_UP_S = 10.0
 """How long after an overload clients may still wait."""
@@ -55,6 +60,10 @@ class CalmChecks:
         self._new_client = new_client
         self._overload_ends_at = -inf
         self._reported: set[tuple[str, str]] = set()
+        self._true_reasons = set(_TRUE_REASONS)
+        self._last_tail_at = 0.0
+        if cluster.bucket is not None:
+            cluster.bucket.on_cluster_object = self._note_object
 
     def patches(self) -> list[Patch]:
         """Observe each verdict of the failure detector, because the next renewal would hide it."""
@@ -67,7 +76,28 @@ class CalmChecks:
                 if seen.expired and node.ready and node.broker.incarnation == seen.lease.incarnation:
                     self._report(DECLARED_DEAD, node.host, "its Lease has expired")
 
-        return [(LivenessTracker, "list_succeeded", checked)]
+        return [
+            (LivenessTracker, "list_succeeded", checked),
+            observe_chain_ends(self._journal, self._chain_ended),
+        ]
+
+    def _chain_ended(self, reason: str) -> None:
+        self._report(TAILS_INTERRUPTED, "the chain ends", reason)
+
+    def _note_object(self, key: str, data: bytes | None) -> None:
+        if key.endswith(TAIL_SUFFIX) and data is not None:
+            self._journal.count("tails stored")
+            self._last_tail_at = self._cluster.loop.time()
+
+    def _check_tails(self) -> None:
+        """Tails must follow each other, and the writer must announce no problem. An overload is exempt."""
+        cluster = self._cluster
+        if cluster.bucket is None or cluster.loop.time() < max(self._overload_ends_at, 0) + MAX_TAIL_GAP_S:
+            return
+        if cluster.loop.time() > self._last_tail_at + MAX_TAIL_GAP_S:
+            self._report(TAILS_INTERRUPTED, "no tail", f"the last one was stored at {self._last_tail_at:.1f}")
+        if problem := points_of(cluster._state()).tail_problem:
+            self._report(TAILS_INTERRUPTED, "the status", problem)
 
     async def start(self) -> None:
         """Start the canaries and the periodic checks."""
@@ -84,6 +114,11 @@ class CalmChecks:
         yield
         self._overload_ends_at = self._cluster.loop.time()
 
+    def note_move(self, replicas: Sequence[int]) -> None:
+        """Accept the report of a shared rack if the administrator has asked for one."""
+        if len(set(map(rack_of, replicas))) < len(replicas):
+            self._true_reasons.add(Reason.RACKS_SHARED)
+
     def _report(self, rule: str, subject: str, text: str) -> None:
         if (rule, subject) not in self._reported:
             self._reported.add((rule, subject))
@@ -95,6 +130,7 @@ class CalmChecks:
         while True:
             await asyncio.sleep(_CHECK_INTERVAL_S)
             now, problems = cluster.loop.time(), dict(self._false_problems())
+            self._check_tails()
             if cluster.demotion_count:
                 self._report(DEMOTED, f"demotion {cluster.demotion_count}", f"broker {cluster.demoted_id}")
             since = {subject: since.get(subject, now) for subject in problems}
@@ -118,8 +154,8 @@ class CalmChecks:
         ):
             return
         for condition in cluster.server.get(CLUSTER, cluster.name).get("status", {}).get("conditions", ()):
-            is_problem = (condition["status"] == "True") != (condition["type"] == "Ready")
-            if is_problem and condition["reason"] not in _TRUE_REASONS:
+            is_problem = (condition["status"] == "True") != (condition["type"] in ("Ready", *POSITIVE))
+            if is_problem and condition["reason"] not in self._true_reasons:
                 yield f"{condition['type']} ({condition['reason']})", condition["message"]
 
     async def _run_canary(self, client: SimClient, index: int) -> None:

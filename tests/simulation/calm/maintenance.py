@@ -109,6 +109,7 @@ class Maintenance:
 
     async def _move(self, details: dict[str, Any]) -> None:
         replicas = [broker_id for broker_id in details["brokers"] if self._cluster.node(broker_id).in_use]
+        self._checks.note_move(replicas[:BROKERS])
         await self._admin.reassign({**details, "replicas": replicas[:BROKERS]})
 
     async def _resize(self, details: dict[str, Any]) -> None:

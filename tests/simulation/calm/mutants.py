@@ -5,17 +5,21 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from tests.harness.mutation.patching import Patch
-from tests.simulation.calm.checks import BLAMED, DECLARED_DEAD, DEMOTED, PAUSED
+from tests.simulation.calm.checks import BLAMED, DECLARED_DEAD, DEMOTED, PAUSED, TAILS_INTERRUPTED
 from tests.simulation.calm.schedule import FIRST_STEP_S, CalmSchedule, calm_schedule
 from tests.simulation.mutant import Mutant, step
 
+from strandline_broker.replica.partition import Partition
 from strandline_broker.server import problem_watch
 from strandline_broker.server.slowness.probes import Prober
 from strandline_broker.server.slowness.watch import SlownessWatch
+from strandline_broker.tiering.points.messages import ChainEndedError
+from strandline_broker.tiering.tails import pieces
 from strandline_cluster.model import BrokerLease
 from strandline_operator.controller.brokers import demotion
 from strandline_operator.controller.brokers.liveness import LivenessTracker
 from strandline_operator.controller.brokers.new_addresses import NewAddresses
+from strandline_tiered.formats.log_ends import LogEnd
 
 
 @dataclass(frozen=True)
@@ -24,11 +28,12 @@ class CalmMutant(Mutant):
 
     rule: str
     pins_peers: bool = False
+    has_tails: bool = False
 
     @property
     def schedule(self) -> CalmSchedule:
         """A calm schedule with these steps alone."""
-        return replace(calm_schedule(pins_peers=self.pins_peers), steps=self.steps)
+        return replace(calm_schedule(pins_peers=self.pins_peers, has_tails=self.has_tails), steps=self.steps)
 
 
 def _only_prompt_probes_count() -> list[Patch]:
@@ -40,6 +45,14 @@ def _only_prompt_probes_count() -> list[Patch]:
         tick(prober, group, now)
 
     return [(Prober, "tick", drop_late_probe), (SlownessWatch, "_note_replication", lambda _: None)]
+
+
+def _only_own_epoch_continues() -> list[Patch]:
+    def check_epoch(partition: Partition, previous: LogEnd) -> None:
+        if partition.leader_epoch != previous.epoch:
+            raise ChainEndedError("the leader has changed")
+
+    return [(pieces, "_check_epoch", check_epoch)]
 
 
 _RESTART = (step(FIRST_STEP_S, "restart", node=1, down=1.0),)
@@ -80,5 +93,12 @@ CALM_MUTANTS = {
         lambda: [(problem_watch, "REPORT_AFTER_S", 0.0)],
         _BUSY_NETWORK,
         BLAMED,
+    ),
+    "new-leader-ends-the-chain": CalmMutant(
+        "a leader continues only the tails of its own epoch",
+        _only_own_epoch_continues,
+        _RESTART,
+        TAILS_INTERRUPTED,
+        has_tails=True,
     ),
 }

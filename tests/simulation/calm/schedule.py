@@ -20,6 +20,8 @@ MACHINES = BROKERS + 1
 CANARY = "canary"
 FIRST_STEP_S = ADDRESS_WAIT_S + 10.0
 """By then, the exceptions for a starting cluster have ended, and followers serve consumers."""
+_TAILS = {"tiering_tail_interval_ms": "10000"}
+"""The setting of production.yaml. Only a schedule with tails has a bucket."""
 _OVERLOADS_S = {"cpu": (0.3, 1.5, 3.0), "volumes": (0.1, 0.4, 1.0), "network": (0.3, 1.0, 2.5)}
 """For each resource, the choices for its longest delay."""
 
@@ -33,7 +35,7 @@ class CalmSchedule(Schedule):
 
 
 def calm_schedule(
-    *steps: tuple[str, dict[str, Any]], seed: int = 0, pins_peers: bool = False
+    *steps: tuple[str, dict[str, Any]], seed: int = 0, pins_peers: bool = False, has_tails: bool = False
 ) -> CalmSchedule:
     """Return a schedule with these steps, each as its kind and its details."""
     return CalmSchedule(
@@ -44,7 +46,8 @@ def calm_schedule(
         interval_s=4.0,
         consumers=0,
         members=1,
-        settings=FOLLOWER_READS,
+        settings=FOLLOWER_READS | (_TAILS if has_tails else {}),
+        tiering=has_tails,
         machines=MACHINES,
         pins_peers=pins_peers,
     )
@@ -65,7 +68,8 @@ def draw_calm(seed: int) -> CalmSchedule:
         steps.append(("restart-controller", {"down": _draw_downtime_s(rng)}))
     steps += [("resize", {}) for _ in range(rng.choice((0, 0, 1, 2)))]
     rng.shuffle(steps)
-    return calm_schedule(*steps, seed=seed, pins_peers=rng.random() < 0.5)
+    has_tails = random.Random(f"calm tails {seed}").random() < 0.5
+    return calm_schedule(*steps, seed=seed, pins_peers=rng.random() < 0.5, has_tails=has_tails)
 
 
 def _draw_move(rng: random.Random) -> tuple[str, dict[str, Any]]:

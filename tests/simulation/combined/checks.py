@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
@@ -205,6 +206,8 @@ class UploadState(NamedTuple):
     uploaded_end: int
     last_stable_offset: int
     able_since: float
+    announced_tail_at: float = -math.inf
+    """With a span, when the announced tail was taken. No record then counts as older."""
 
 
 def check_upload_deadline(
@@ -217,7 +220,7 @@ def check_upload_deadline(
     if state.uploaded_end >= state.last_stable_offset:
         return
     for ack, write in history.acknowledged(state.log):
-        due = max(ack.at + deadline_s, state.able_since) + UPLOAD_SLACK_S
+        due = max(max(ack.at, state.announced_tail_at) + deadline_s, state.able_since) + UPLOAD_SLACK_S
         if state.uploaded_end <= ack.offset < state.last_stable_offset and now > due:
             text = f"{state.log} offset {ack.offset}, {write.id!r}, is {now - ack.at:.1f} s old"
             yield "late upload", f"{text}; the deadline is {deadline_s:g} s"

@@ -36,7 +36,7 @@ from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.old_store import OldStore
 from tests.simulation.combined.old_volumes import OldVolumes
-from tests.simulation.combined.points import INTERVAL, Points
+from tests.simulation.combined.points import INTERVAL, SPAN, TAIL_INTERVAL, Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.racks import Racks, subnet_near
 from tests.simulation.combined.records import Records
@@ -50,6 +50,7 @@ from tests.simulation.combined.shares import GROUP, Shares
 from tests.simulation.combined.sick_brokers import SickBrokers
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
+from tests.simulation.combined.tails import Tails
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering
 from tests.simulation.combined.transactional_offsets import TransactionalOffsets
@@ -102,6 +103,13 @@ _GROUPS = fixed_schedule(
 )
 _BLOCKED_DELETIONS = fixed_schedule(
     step(2.0, "delete-during-points", lasts=12.0), step(13.0, "lose-cluster"), settings={INTERVAL: "4000"}
+)
+_TAILS = fixed_schedule(
+    step(0.5, "commit-offsets-in-transactions", retention_ms=2_000),
+    start_workers(),
+    step(9.0, "lose-cluster"),
+    deadline_ms=4_000,
+    settings={INTERVAL: "3000", TAIL_INTERVAL: "1000", SPAN: "10000"},
 )
 _LOSSES = fixed_schedule(
     step(1.0, "start-members"),
@@ -203,6 +211,7 @@ EXAMPLES = {
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
     "blocked deletions": Example((BlockedDeletions,), _BLOCKED_DELETIONS),
+    "tails": Example((Tails,), _TAILS),
     "default replicas": Example((DefaultReplicas,), _DEFAULT_REPLICAS),
     "losses": Example((Losses, Renames), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),

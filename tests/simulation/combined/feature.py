@@ -48,6 +48,8 @@ class Draft:
     transactions: TransactionPlan | None = None
     rollbacks: tuple[str, ...] = ()
     """What the schedule restores from a backup."""
+    needs_tails: bool = False
+    """Whether the schedule must take tails."""
 
     def add_step(self, rng: random.Random, kind: str, details: dict[str, Any]) -> None:
         """Add a step at a random time."""
@@ -108,6 +110,17 @@ class World:
         parts = node.broker.view.access_rules() if principal and node.ready else None
         rules = (rule for part in parts or () for rule in part.rules if rule.principal == principal)
         return {rule.resource_name for rule in rules if rule.permission is Permission.DENY}
+
+    def stored_start_offsets(self) -> dict[tuple[str, TopicPartition], int]:
+        """Return the committed start offsets at the share coordinators, by group and log."""
+        offsets = {}
+        for node in self.cluster.nodes:
+            coordinator = node.broker.coordinators._share_coordinator if node.ready else None
+            for slot in coordinator.active_slots() if coordinator is not None else ():
+                for (group, topic_id, index), stored in slot.machine.committed.items():
+                    label = self.journal.label(self.topic_name(topic_id), topic_id.bytes)
+                    offsets[group, (label, index)] = stored.state.start_offset
+        return offsets
 
     def live_partitions(
         self, names: Collection[str] | None = None, *, hidden: bool = False

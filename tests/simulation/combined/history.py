@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
@@ -12,6 +13,8 @@ from tests.checks.committed_reads import ID_HEADER, Seen
 from tests.simulation.journal import TopicPartition
 
 from strandline_broker.wire.batch import Record
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.tails.tail import TailHead
 
 
 class Outcome(Enum):
@@ -97,9 +100,28 @@ class OffsetCommit:
     offset: int
     sent_at: float
     acknowledged_at: float = math.inf
+    transaction_confirmed_at: float = math.inf
+    """An offset in a transaction has this time instead of `acknowledged_at`, because a flush may precede its marker."""
 
 
 GroupPartition = tuple[str, TopicPartition]
+
+
+class Promise(NamedTuple):
+    """What a point or a tail must contain, noted when its attempt had frozen the partitions.
+
+    The transactions in `committed` were confirmed before `at`. DeleteRecords had asked for `deleted_below`.
+    """
+
+    at: float
+    committed: frozenset[Transaction]
+    deleted_below: Mapping[TopicPartition, int]
+    share_offsets: Mapping[GroupPartition, int] = {}
+    """The stored start offsets of the share groups."""
+    latest_clock_ms: int = 0
+    """The highest time that a broker's clock had shown during the attempt. The attempt must claim no later time."""
+    cut_at: float = math.inf
+    """When the offsets had been captured."""
 
 
 class History:
@@ -116,6 +138,12 @@ class History:
         """When the last completed flush was requested."""
         self.share_offsets: dict[float, dict[GroupPartition, int]] = {}
         """The stored start offsets of share groups at the time of each flush request."""
+        self.promises: dict[PointName, Promise] = {}
+        """The promise of each attempt to take a point or a tail."""
+        self.tails: dict[PointName, TailHead] = {}
+        """Every tail that was ever stored."""
+        self.announced_tail_at = -math.inf
+        """When the highest tail that was ever announced had been taken."""
 
     def add_commit(self, group: str, partition: TopicPartition, offset: int, now: float) -> OffsetCommit:
         """Add an offset that a group is about to commit."""

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.points import INTERVAL as POINT_INTERVAL
+from tests.simulation.combined.points import SPAN
+from tests.simulation.combined.tails import SPAN_RENEWAL_S
 from tests.simulation.frames import ChannelClosed
 from tests.virtual.store import Impairment
 
@@ -239,11 +241,14 @@ class ImpairedStore(Feature):
 
     def _check_writes(self, settled_at: float) -> None:
         point_interval_s = float(self.world.schedule.settings.get(POINT_INTERVAL, "inf")) / 1000
+        announcements = _FAULT_S / point_interval_s
+        if SPAN in self.world.schedule.settings:
+            announcements += _FAULT_S / SPAN_RENEWAL_S
         for (kind, name), times in self._writes.items():
             if kind == PARTITION_SET:
                 is_excessive = len(times) > _MAX_EARLY_WRITES_PER_SLICE or times[-1] > settled_at
-            elif kind == CLUSTER_STATE:  # It also records each restore point.
-                is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT + _FAULT_S / point_interval_s
+            elif kind == CLUSTER_STATE:  # It also records each restore point, and some tails.
+                is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT + announcements
             else:
                 is_excessive = len(times) > _MAX_STATUS_WRITES_PER_OBJECT
             if is_excessive:

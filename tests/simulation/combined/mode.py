@@ -50,6 +50,7 @@ from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
 from tests.simulation.combined.sick_brokers import SickBrokers
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
+from tests.simulation.combined.tails import Tails
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.combined.transactional_offsets import TransactionalOffsets
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
 
 COMBINED_SEEDS = 4_000_000
 ROLLBACK_SEEDS = 6_000_000
+TAIL_SEEDS = 8_000_000
 # A volume and the store are never both restored, because the restored Lease could not show the volume's age.
 _ROLLBACK_WEIGHTS = {
     ("store",): 10,
@@ -106,6 +108,7 @@ FEATURES: tuple[type[Feature], ...] = (
     ColdPages,
     Points,
     BlockedDeletions,
+    Tails,
     Suspension,
     Balancing,
     Contention,
@@ -137,11 +140,20 @@ def draw_rollbacks(seed: int) -> Schedule:
     return draw_combined(seed, without=(Status,), rollbacks=rollbacks)
 
 
+def draw_tails(seed: int) -> Schedule:
+    """Return a combined schedule that takes tails."""
+    return draw_combined(seed, needs_tails=True)
+
+
 def draw_combined(
-    seed: int, *, without: Collection[type[Feature]] = (), rollbacks: tuple[str, ...] = ()
+    seed: int,
+    *,
+    without: Collection[type[Feature]] = (),
+    rollbacks: tuple[str, ...] = (),
+    needs_tails: bool = False,
 ) -> Schedule:
     """Return the schedule of a seed, COMBINED_SEEDS or higher. The features in `without` draw nothing."""
-    draft = Draft(rollbacks=rollbacks)
+    draft = Draft(rollbacks=rollbacks, needs_tails=needs_tails)
     for feature in FEATURES:
         if feature not in without:
             feature.draw(random.Random(f"{feature.__name__} {seed}"), draft)

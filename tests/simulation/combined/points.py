@@ -1,6 +1,7 @@
 """Loses the cluster at a random moment without a flush, and compares a restore to its last point with the history.
 
-The same check applies to a restore as of the next second, from the versions that the bucket has at the end.
+The same check applies to a restore as of the next second, from the versions that the bucket has at the end. If tails follow
+the point, the restore must keep the promise of the last one. A restore of the newest uploads must have its records too.
 """
 
 from __future__ import annotations
@@ -14,24 +15,31 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from tests.checks.committed_reads import Seen
+from tests.harness.brokers.in_process import until
 from tests.harness.group.group_requests import committed
 from tests.harness.points.cluster import restore
+from tests.harness.share.share_client import describe_offsets
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Action, Draft, Feature, World
-from tests.simulation.combined.history import GroupPartition, History, Outcome, Transaction
+from tests.simulation.combined.history import GroupPartition, History, Outcome, Promise
+from tests.simulation.combined.restore import INITIALIZATION_S
+from tests.simulation.combined.tail_checks import check_share_offsets, commits_until
 from tests.simulation.faults import CLOCK_OFF_MS
 from tests.virtual.memory_store import DatedCopy, MemoryStore
 from tests.virtual.seams import EPOCH_MS
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.tiering.points.attempt import Attempt
+from strandline_broker.tiering.points.messages import Links, Request, Response, Step
 from strandline_cluster.bucket import restore_points
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
+from strandline_cluster.partitions.internal_topics import SHARE_GROUP_STATE
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.formats.keys import PointName, parse_key
-from strandline_tiered.formats.restore_point import load_newest_point, load_parts
+from strandline_tiered.formats.restore_point import PartitionId, Point, load_newest_point, load_parts
 from strandline_tiered.stores.history import AsOfStore
+from strandline_tiered.stores.object_store import ObjectStore
+from strandline_tiered.tails.chain import Chain, load_chain, load_tail
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
@@ -39,21 +47,14 @@ if TYPE_CHECKING:
     from tests.simulation.journal import TopicPartition
 
 INTERVAL = "tiering_restore_point_interval_ms"
+TAIL_INTERVAL = "tiering_tail_interval_ms"
+SPAN = "tiering_tail_span_ms"
+LOST_TIME = "ms lost with tails: "
+"""Begins the name of a count that ends with the age of the last tail or point at a loss of the cluster."""
 _NO_TOPIC_MANIFEST = re.compile(
     r"(?P<topic_id>[0-9a-f-]{36}) (existed, but the bucket )?has no topic manifest"
 )
 _SUPER_USER = {"type": "simple", "superUsers": ["ANONYMOUS"]}
-
-
-class Promise(NamedTuple):
-    """What a point must contain, noted when its attempt had frozen the partitions.
-
-    The transactions in `committed` were confirmed before `at`. DeleteRecords had asked for `deleted_below`.
-    """
-
-    at: float
-    committed: frozenset[Transaction]
-    deleted_below: Mapping[TopicPartition, int]
 
 
 class RestoredLog(NamedTuple):
@@ -64,15 +65,51 @@ class RestoredLog(NamedTuple):
     is_compacted: bool
 
 
+class Loss(NamedTuple):
+    """The state of a run at the moment at which its cluster is lost."""
+
+    at: float
+    objects: Mapping[str, bytes]
+    as_of_ms: int
+    """The next whole second."""
+    described_topics: set[UUID]
+    """The topics for which a topic manifest had been stored."""
+    uploaded_ends: Mapping[TopicPartition, int]
+    """The end of each partition's newest manifest."""
+    newest_tail: Promise | None
+    """The promise of the highest tail that was ever stored, with the deletions up to the loss."""
+    tail_times: set[str]
+    """The times of all tails that were ever stored, as a report writes them."""
+
+
+class RestoredCluster(NamedTuple):
+    """What clients find after a restore, and `status.restore`."""
+
+    status: dict[str, Any]
+    logs: dict[TopicPartition, RestoredLog]
+    """Every partition of the schedule's topics, with the end of its restored log."""
+    log_names: dict[PartitionId, TopicPartition]
+    offsets: dict[GroupPartition, int]
+    share_offsets: dict[GroupPartition, int]
+
+
 def check_point(
     history: History, promise: Promise, logs: Mapping[TopicPartition, RestoredLog]
 ) -> Iterator[Finding]:
     """Check that no aborted record is restored, and that every promised or visible transaction is whole."""
-    seen = {record.id for log in logs.values() for record in log.records}
-    visible = {history.writes[write_id].transaction for write_id in seen}
+    visible = {history.writes[record.id].transaction for log in logs.values() for record in log.records}
     for transaction in history.transactions:
         if transaction in visible and transaction.outcome is Outcome.ABORTED:
             yield "aborted record at the point", transaction.name
+    for text in _missing_records(history, promise._replace(committed=promise.committed | visible), logs):
+        yield "transaction not whole at the point", text
+
+
+def _missing_records(
+    history: History, promise: Promise, logs: Mapping[TopicPartition, RestoredLog]
+) -> Iterator[str]:
+    """Describe the promised records that the logs lack, unless a deletion or compaction explains that."""
+    seen = {record.id for log in logs.values() for record in log.records}
     for name, log in logs.items():
         acknowledged = history.acknowledged(name)
         # Compaction may have removed a record before a restored one, or before a tombstone that it has removed too.
@@ -86,14 +123,14 @@ def check_point(
                 last_offsets[write.key] = max(ack.offset + 1, last_offsets.get(write.key, 0))
         unplaced = _keys_of_unplaced_tombstones(history, name)
         for ack, write in acknowledged:
-            is_due = write.transaction in visible or write.transaction in promise.committed
+            is_due = write.transaction in promise.committed
             if not is_due or write.id in seen or ack.offset < promise.deleted_below.get(name, 0):
                 continue
             is_cleaned = log.is_compacted and (
                 ack.offset < last_offsets.get(write.key, 0) or write.key in unplaced
             )
             if ack.offset >= log.end_offset or not is_cleaned:
-                yield "transaction not whole at the point", f"{name} lacks {write.id!r} at {ack.offset}"
+                yield f"{name} lacks {write.id!r} at {ack.offset}"
 
 
 def _keys_of_unplaced_tombstones(history: History, log: TopicPartition) -> set[bytes]:
@@ -121,11 +158,11 @@ class Points(Feature):
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._promises: dict[PointName, Promise] = {}
-        self._bucket: MemoryStore | None = None
+        self._has_tails = TAIL_INTERVAL in world.schedule.settings
+        self._losses: list[Loss] = []
         self._cluster_id = UUID(int=0)
-        self._as_of_ms = 0
-        self._described_topics: set[UUID] = set()
+        self._first_clocks_ms: dict[PointName, int] = {}
+        """The highest time on a broker's clock when each attempt sent its first request."""
         self._name_at_recovery: tuple[int, ...] = ()
 
     @staticmethod
@@ -137,17 +174,31 @@ class Points(Feature):
 
     def patches(self) -> list[Patch]:
         """Note what each attempt promises."""
-        prepare, history, loop = Attempt._prepare, self.world.history, self.world.cluster.loop
+        send = Links.send
 
-        async def observed(attempt: Attempt, interval_ms: int, *, is_paced: bool) -> None:
-            await prepare(attempt, interval_ms, is_paced=is_paced)
-            confirmed = frozenset(txn for txn in history.transactions if txn.outcome is Outcome.COMMITTED)
-            self._promises[attempt._name] = Promise(
-                loop.time(), confirmed, dict(self.journal.delete_requests)
-            )
+        async def observed(links: Links, broker_id: int, request: Request) -> Response:
+            self._note_request(request)
+            return await send(links, broker_id, request)
 
         # Clocks may differ by two hours. A point would then count as expired, which correctly stalls its restore.
-        return [(Attempt, "_prepare", observed), (restore_points, "MIN_LIFETIME_MS", 3 * CLOCK_OFF_MS)]
+        return [(Links, "send", observed), (restore_points, "MIN_LIFETIME_MS", 3 * CLOCK_OFF_MS)]
+
+    def _note_request(self, request: Request) -> None:
+        cluster, history = self.world.cluster, self.world.history
+        clock_ms = max(node.clock.now_ms() for node in cluster.nodes)
+        first_clock_ms = self._first_clocks_ms.setdefault(request.name, clock_ms)
+        if request.step is Step.HOLD:
+            history.promises[request.name] = Promise(
+                cluster.loop.time(),
+                frozenset(txn for txn in history.transactions if txn.outcome is Outcome.COMMITTED),
+                dict(self.journal.delete_requests),
+                self.world.stored_start_offsets(),
+                max(first_clock_ms, clock_ms),
+            )
+        elif request.step is Step.CUT:
+            history.promises[request.name] = history.promises[request.name]._replace(
+                cut_at=cluster.loop.time()
+            )
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""
@@ -156,11 +207,24 @@ class Points(Feature):
     async def _lose(self, _: dict[str, Any]) -> None:
         """Keep the bucket as it is now. The schedule continues, as if this were another history."""
         await self.world.cluster.accepts_changes.wait()
-        self._as_of_ms = (EPOCH_MS // 1000 + int(self.world.cluster.loop.time()) + 1) * 1000
-        self._bucket = DatedCopy(self.world.tiers.ledger.bucket.objects, self._as_of_ms)
+        now, ledger, history = self.world.cluster.loop.time(), self.world.tiers.ledger, self.world.history
+        as_of_ms = (EPOCH_MS // 1000 + int(now) + 1) * 1000
         self._cluster_id = UUID(self.world.cluster._state().cluster_id)
-        keys = map(parse_key, self.world.tiers.ledger.bucket._written)
-        self._described_topics = {key.topic.topic_id for key in keys if key and key.partition is None}
+        keys = map(parse_key, ledger.bucket._written)
+        newest_tail = None
+        if history.tails:
+            deleted_below = dict(self.journal.delete_requests)
+            newest_tail = history.promises[max(history.tails)]._replace(deleted_below=deleted_below)
+        loss = Loss(
+            now,
+            dict(ledger.bucket.objects),
+            as_of_ms,
+            {key.topic.topic_id for key in keys if key and key.partition is None},
+            {log: manifest.end_offset for log in ledger.partitions if (manifest := ledger.truth(log))},
+            newest_tail,
+            {format_time(head.taken_at_ms) for head in history.tails.values()},
+        )
+        self._losses.append(loss)
 
     def store_changed(self, kind: str, old: Any, new: Any) -> None:
         """Count the points."""
@@ -181,16 +245,20 @@ class Points(Feature):
             yield "no restore point", str(points)
 
     def check_afterwards(self) -> Iterator[Finding]:
-        """Restore the bucket that was kept."""
+        """Restore the buckets that were kept. A restore writes to its bucket, so none is used twice."""
         findings: list[Finding] = []
-        if self._bucket is not None:
-            run_on_virtual_time(self._restore(self._bucket, findings))
-            run_on_virtual_time(
-                self._restore(self.world.tiers.ledger.bucket.emptied, findings, self._as_of_ms)
-            )
+        for loss in self._losses:
+            run_on_virtual_time(self._check_restore(loss, DatedCopy(loss.objects, loss.as_of_ms), findings))
+            if loss.newest_tail is not None:
+                run_on_virtual_time(self._check_newest(loss, findings))
+        if self._losses:
+            loss, versions = self._losses[0], self.world.tiers.ledger.bucket.emptied
+            run_on_virtual_time(self._check_restore(loss, versions, findings, loss.as_of_ms))
         yield from findings
 
-    async def _restore(self, bucket: MemoryStore, findings: list[Finding], as_of_ms: int = 0) -> None:
+    async def _check_restore(
+        self, loss: Loss, bucket: MemoryStore, findings: list[Finding], as_of_ms: int = 0
+    ) -> None:
         view, as_of = bucket, ""
         if as_of_ms:
             view, as_of = AsOfStore(bucket.history, as_of_ms), format_time(as_of_ms)
@@ -198,49 +266,139 @@ class Points(Feature):
         point = await load_newest_point(view, self._cluster_id)
         if point is None:
             return
-        cuts = (await load_parts(view, self._cluster_id, point)).cuts
-        history, topic_ids, offsets = self.world.history, {}, {}
-
-        async def inspect(broker: Any, client: Any) -> None:
-            topic_ids.update({name: topic.topic_id for name, topic in broker.view.topics.items()})
-            for group in sorted({group for group, _ in history.commits}):
-                found = await committed(client, group=group)
-                offsets.update({(group, partition): offset for partition, offset in found.items()})
-
-        arguments = (Path("/point"), bucket, self._cluster_id)
-        restored = await restore(*arguments, inspect=inspect, as_of=as_of, authorization=_SUPER_USER)
+        chain = await load_chain(view, self._cluster_id, point.name)
+        last = chain.heads[-1] if chain.heads else point
+        ends = await self._covered_ends(view, point, chain)
+        restored = await self._restore(bucket, "Point", as_of)
         if restored.status["phase"] == "Stalled":
-            message = restored.status["message"]
-            if self._lacks_first_manifest(message):
-                self.journal.count("restores stalled by a recent topic")
-            else:
-                findings.append(("point not restored", message))
+            findings += self._check_stall(loss, restored.status["message"])
             return
-        compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
         logs = {
-            (self.journal.label(name, topic_ids[name].bytes), index): RestoredLog(
-                records, cuts[topic_ids[name], index].end_offset, compacted[name]
-            )
-            for (name, index), records in restored.records.items()
-            if name in compacted and (topic_ids[name], index) in cuts
+            name: restored.logs[name]._replace(end_offset=ends[key])
+            for key, name in restored.log_names.items()
+            if key in ends
         }
         self.journal.count("restores as of a time" if as_of else "restores to a point")
         self.journal.count("records restored at a point", sum(len(log.records) for log in logs.values()))
-        promise = self._promises[point.name]
-        findings += check_point(history, promise, logs)
-        findings += self._check_offsets(offsets, logs, promise)
+        promise = self.world.history.promises[last.name]
+        findings += check_point(self.world.history, promise, logs)
+        findings += self._check_offsets(restored, logs, promise)
+        findings += _check_reported_time(restored.status, last.taken_at_ms)
+        if self._has_tails and not as_of:
+            findings += self._check_stored_tails(loss, restored)
+            self._count_tails(loss, chain, restored, promise)
 
-    def _lacks_first_manifest(self, message: str) -> bool:
-        """Whether a stall is about a topic for which no topic manifest had ever been stored before the loss."""
+    async def _covered_ends(self, bucket: ObjectStore, point: Point, chain: Chain) -> dict[PartitionId, int]:
+        """Return the last cut of each partition in which the restore must keep transactions whole."""
+        if chain.heads:
+            tail = await load_tail(bucket, self._cluster_id, chain.heads[-1].name)
+            return {key: end.offset for key, end in tail.ends.items() if key not in point.uncovered}
+        cuts = (await load_parts(bucket, self._cluster_id, point)).cuts
+        return {key: cut.end_offset for key, cut in cuts.items()}
+
+    async def _check_newest(self, loss: Loss, findings: list[Finding]) -> None:
+        restored = await self._restore(DatedCopy(loss.objects, loss.as_of_ms), "Newest")
+        if restored.status["phase"] == "Stalled":
+            findings += self._check_stall(loss, restored.status["message"])
+            return
+        findings += self._check_stored_tails(loss, restored)
+        reported = restored.status.get("tailTime")
+        if reported and reported not in loss.tail_times:
+            findings.append(("wrong restored time", f"no stored tail has the reported time {reported}"))
+
+    async def _restore(self, bucket: MemoryStore, target: str, as_of: str = "") -> RestoredCluster:
+        """Restore a bucket with the product's code, and read everything from the new cluster."""
+        compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
+        topic_ids: dict[str, UUID] = {}
+        ends: dict[TopicPartition, int] = {}
+        offsets: dict[GroupPartition, int] = {}
+        share_offsets: dict[GroupPartition, int] = {}
+
+        async def inspect(broker: Any, client: Any) -> None:
+            for name, topic in broker.view.topics.items():
+                topic_ids[name] = topic.topic_id
+                for index in range(topic.partition_count if name in compacted else 0):
+                    # The last epoch starts after the restored records, before any marker that the new leader wrote.
+                    ends[name, index] = broker.replicas.partition(name, index).log.epochs.entries[-1][1]
+            for group in sorted({group for group, _ in self.world.history.commits}):
+                found = await committed(client, group=group)
+                offsets.update({(group, partition): offset for partition, offset in found.items()})
+            if self._has_tails and SHARE_GROUP_STATE in topic_ids:
+                share_offsets.update(await self._read_share_offsets(broker, client))
+
+        arguments = (Path("/point"), bucket, self._cluster_id, target)
+        restored = await restore(*arguments, inspect=inspect, as_of=as_of, authorization=_SUPER_USER)
+        logs, log_names = {}, {}
+        for (name, index), end in ends.items():
+            log = log_names[topic_ids[name], index] = (self.journal.label(name, topic_ids[name].bytes), index)
+            logs[log] = RestoredLog(restored.records[name, index], end, compacted[name])
+        return RestoredCluster(restored.status, logs, log_names, offsets, share_offsets)
+
+    async def _read_share_offsets(self, broker: Any, client: Any) -> dict[GroupPartition, int]:
+        await until(lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots()))
+        await asyncio.sleep(INITIALIZATION_S)
+        offsets = {}
+        for group in self.world.share_groups:
+            for topic in (await describe_offsets(client, group.name)).topics:
+                for row in topic.partitions:
+                    offsets[group.name, (topic.topic_name, row.partition_index)] = row.start_offset
+        return offsets
+
+    def _check_stall(self, loss: Loss, message: str) -> Iterator[Finding]:
+        """Accept only a stall about a topic for which no topic manifest had ever been stored before the loss."""
         match = _NO_TOPIC_MANIFEST.search(message)
-        return match is not None and UUID(match["topic_id"]) not in self._described_topics
+        if match is not None and UUID(match["topic_id"]) not in loss.described_topics:
+            self.journal.count("restores stalled by a recent topic")
+        else:
+            yield "point not restored", message
 
     def _check_offsets(
-        self,
-        offsets: Mapping[GroupPartition, int],
-        logs: Mapping[TopicPartition, RestoredLog],
-        promise: Promise,
+        self, restored: RestoredCluster, logs: Mapping[TopicPartition, RestoredLog], promise: Promise
     ) -> Iterator[Finding]:
         # A commit names its topic, so the offsets of a topic that can be recreated are not compared.
         ends = {name: log.end_offset for name, log in logs.items() if "#" not in name[0]}
-        return checks.check_restored_offsets(self.world.history, offsets, ends, promise.at)
+        history = self.world.history
+        if self._has_tails:
+            history = commits_until(history, promise.cut_at)
+            yield from check_share_offsets(
+                self.world.share_groups, promise.share_offsets, restored.share_offsets, ends
+            )
+        yield from checks.check_restored_offsets(history, restored.offsets, ends, promise.at)
+
+    def _check_stored_tails(self, loss: Loss, restored: RestoredCluster) -> Iterator[Finding]:
+        """Check that no record of any stored tail is lost, whether or not the last point covers its partition.
+
+        Tails leave out a topic while it is deleted or its uploads are off, so such topics are not checked.
+        """
+        if loss.newest_tail is None:
+            return
+        schedule = self.world.schedule
+        paused = {step.details["topic"] for step in schedule.steps if step.kind == "pause-uploads"}
+        logs = {
+            (topic.name, index): restored.logs.get((topic.name, index), RestoredLog((), 0, topic.compacted))
+            for topic in schedule.topics
+            if topic.name not in paused | self.journal.deletable
+            for index in range(topic.partitions)
+        }
+        for text in _missing_records(self.world.history, loss.newest_tail, logs):
+            yield "record of a tail lost", text
+
+    def _count_tails(self, loss: Loss, chain: Chain, restored: RestoredCluster, promise: Promise) -> None:
+        self.journal.count(f"{LOST_TIME}{round((loss.at - promise.at) * 1000)}")
+        if not chain.heads:
+            return
+        self.journal.count("restores that used tails")
+        advanced = [offset for offset in restored.share_offsets.values() if offset > 0]
+        self.journal.count("share offsets restored from tails", len(advanced))
+        for name, log in restored.logs.items():
+            uploaded_end = loss.uploaded_ends.get(name, 0)
+            self.journal.count(
+                "records only in tails", sum(record.offset >= uploaded_end for record in log.records)
+            )
+
+
+def _check_reported_time(status: Mapping[str, Any], taken_at_ms: int) -> Iterator[Finding]:
+    """Check that a restore reports the time whose promise was checked. After a quiescent flush, it reports none."""
+    reported, expected = (status.get("point") or {}).get("time"), format_time(taken_at_ms)
+    if reported != expected and (reported or not status.get("flushTime")):
+        yield "wrong restored time", f"{reported} is reported instead of {expected}"

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from strandline_tiered.formats.manifest import Entry
     from strandline_tiered.restore.plan import OffsetsPlan
 
-_INITIALIZATION_S = 2.0
+INITIALIZATION_S = 2.0
 """The time in which a restored share group must initialize the partitions that its snapshot lacks."""
 
 
@@ -235,7 +235,7 @@ class Restore(Feature):
             await until(
                 lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots())
             )
-            await asyncio.sleep(_INITIALIZATION_S)
+            await asyncio.sleep(INITIALIZATION_S)
             offsets = await start_offsets(client, group)
             restored |= {(group, logs[name]): offset for name, offset in offsets.items()}
         at_flush = self.world.history.share_offsets.get(self._flushed_before, {})

@@ -224,24 +224,15 @@ class Shares(Feature):
         if kind != CLUSTER or old is None or new is None:
             return
         if request_of(Cluster.from_object(new)) != request_of(Cluster.from_object(old)):
-            self.world.history.share_offsets[self.world.cluster.loop.time()] = self._stored_start_offsets()
+            self.world.history.share_offsets[self.world.cluster.loop.time()] = (
+                self.world.stored_start_offsets()
+            )
 
     # -- the end --
 
-    def _stored_start_offsets(self) -> dict[tuple[str, TopicPartition], int]:
-        """Return the committed start offsets at the share coordinators, by group and log."""
-        offsets = {}
-        for node in self.world.cluster.nodes:
-            coordinator = node.broker.coordinators._share_coordinator if node.ready else None
-            for slot in coordinator.active_slots() if coordinator is not None else ():
-                for (group, topic_id, index), stored in slot.machine.committed.items():
-                    label = self.journal.label(self.world.topic_name(topic_id), topic_id.bytes)
-                    offsets[group, (label, index)] = stored.state.start_offset
-        return offsets
-
     def pending(self) -> Iterator[Finding]:
         """The stored start offset of every share partition must reach the end of the log."""
-        offsets = self._stored_start_offsets()
+        offsets = self.world.stored_start_offsets()
         for group in self.world.share_groups:
             if group.suspensions:
                 yield "share group stuck", f"the offset reset of {group.name} does not finish"

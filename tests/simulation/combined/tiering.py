@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import LAST_STEP_S, Action, Draft, Feature, LivePartition, World
+from tests.simulation.combined.points import SPAN
 from tests.simulation.schedule import BROKERS, Step, TopicPlan, draw_step
 from tests.simulation.tiering_schedule import TIER_FAULTS, tiering_settings
 
@@ -20,6 +21,13 @@ TIERED, QUIET = "t", "q"
 QUIET_TOPIC = TopicPlan(QUIET, 1, {"min.insync.replicas": "2", "remote.storage.enable": "true"})
 """Its segments never fill, so only their age gets them into the bucket."""
 _POLL_S = 0.25
+
+
+class _Terms(NamedTuple):
+    """What decides a partition's upload deadline."""
+
+    leader_epoch: int
+    relies_on_tails: bool
 
 
 def tiered_config(segment_bytes: int = 800) -> dict[str, str]:
@@ -40,8 +48,9 @@ class Tiering(Feature):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._deadline_s = int(world.schedule.settings["tiering_max_unuploaded_age_ms"]) / 1000
-        # The leader epoch in which each partition has been able to upload without interruption, and since when.
-        self._able: dict[TopicPartition, tuple[int, float]] = {}
+        self._has_span = SPAN in world.schedule.settings
+        # The terms on which each partition has been able to upload without interruption, and since when.
+        self._able: dict[TopicPartition, tuple[_Terms, float]] = {}
         self._late: set[TopicPartition] = set()
 
     @staticmethod
@@ -95,16 +104,27 @@ class Tiering(Feature):
                 # have a limit of their own, which `pending` enforces.
                 if leader.last_stable_offset < leader.log.end_offset or self.world.tiers.failing(leader):
                     continue
-                epoch, since = able_before.get(log, (-1, now))
-                since = since if epoch == leader.leader_epoch else now
-                self._able[log] = (leader.leader_epoch, since)
+                terms = _Terms(leader.leader_epoch, self._may_rely_on_tails(partition))
+                former_terms, since = able_before.get(log, (None, now))
+                since = since if former_terms == terms else now
+                self._able[log] = (terms, since)
                 state = checks.UploadState(log, self._uploaded_end(log), leader.last_stable_offset, since)
+                if terms.relies_on_tails:
+                    is_overdue = any(
+                        checks.check_upload_deadline(self.world.history, state, self._deadline_s, now)
+                    )
+                    self.journal.count("deadlines extended by the span", is_overdue)
+                    state = state._replace(announced_tail_at=self.world.history.announced_tail_at)
                 self.journal.count("upload deadlines checked", state.uploaded_end < state.last_stable_offset)
                 for finding in checks.check_upload_deadline(self.world.history, state, self._deadline_s, now):
                     if log not in self._late:
                         self._late.add(log)
                         self.journal.violation(*finding)
             await asyncio.sleep(_POLL_S)
+
+    def _may_rely_on_tails(self, partition: LivePartition) -> bool:
+        assert partition.leader is not None
+        return self._has_span and not partition.leader.hidden and len(partition.state.isr_ids) > 1
 
     def pending(self) -> Iterator[Finding]:
         """Wait until every acknowledged record of a tiered topic is in the bucket."""

@@ -159,9 +159,10 @@ class TransactionalOffsets(Feature):
             await producer.end(commit=False)
             return
         group.maybe_committed.add(offset)
-        # A flush may precede the marker, so the checks of restores do not get the time of the confirmation.
-        self.world.history.add_commit(name, (self._topic, _COMMITTED_INDEX), offset, client.loop.time())
+        partition = (self._topic, _COMMITTED_INDEX)
+        commit = self.world.history.add_commit(name, partition, offset, client.loop.time())
         await producer.end(commit=True)
+        commit.transaction_confirmed_at = client.loop.time()
         group.confirmed = offset
         self.journal.count("offsets committed in transactions")
 

@@ -7,8 +7,8 @@ import logging
 from types import SimpleNamespace
 
 import pytest
-from tests.simulation.combined.history import Ack, History, Outcome
-from tests.simulation.combined.points import Promise, RestoredLog, check_point
+from tests.simulation.combined.history import Ack, History, Outcome, Promise
+from tests.simulation.combined.points import RestoredLog, check_point
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.journal import Journal
 from tests.simulation.simulation import LoggedErrors
