@@ -1,8 +1,9 @@
-"""Times `strandline tier restore` of many small objects in a simulated S3."""
+"""Times `strandline tier restore` of many small objects in a simulated S3, and optionally of a chain of tails."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import sys
 import time
@@ -13,31 +14,52 @@ from tests.real.clients.load import LoadError
 from tests.real.systems import run_to_end
 from tests.virtual.memory_store import MemoryStore
 
+from benchmarks.age import tails
 from benchmarks.disturbance import slow_bucket
 
 PARTITIONS, OBJECTS = 1000, 20
 LATENCY_RANGE_MS = (30, 90)
 
 
-async def _source_objects() -> dict[str, bytes]:
+async def _source_objects(partitions: int, tail_minutes: int) -> dict[str, bytes]:
     store = MemoryStore()
-    await put_topic(store, ORDERS, PARTITIONS)
-    for index in range(PARTITIONS):
-        await put_partition(store, ORDERS.partition(index), range(OBJECTS + 1))
+    await put_topic(store, ORDERS, partitions)
+    manifests = [
+        await put_partition(store, ORDERS.partition(index), range(OBJECTS + 1)) for index in range(partitions)
+    ]
+    if tail_minutes:
+        chain = tails.Chain(store, manifests)
+        await chain.put_point()
+        for _ in range(tail_minutes * tails.TAILS_PER_MINUTE):
+            await chain.put_tail()
     return store.objects
 
 
-def measure(directory: Path) -> None:
+def measure(directory: Path, partitions: int = PARTITIONS, tail_minutes: int = 0) -> None:
     """Print the duration and the CPU time of the command. Raises LoadError."""
     command = [str(Path(sys.executable).with_name("strandline")), "tier", "restore", "--from", str(OLD)]
-    with slow_bucket.serve(LATENCY_RANGE_MS, asyncio.run(_source_objects())) as (bucket, server):
+    command += [
+        "--data-dir",
+        str(directory),
+        "--json",
+        "--recovery-target",
+        "point" if tail_minutes else "newest",
+    ]
+    objects = asyncio.run(_source_objects(partitions, tail_minutes))
+    with slow_bucket.serve(LATENCY_RANGE_MS, objects) as (bucket, server):
         server.is_started = True
         began = time.monotonic()
-        run_to_end([*command, "--data-dir", str(directory), *bucket.options()], timeout_s=900)
+        report = json.loads(run_to_end([*command, *bucket.options()], timeout_s=900))
         elapsed_s, times = time.monotonic() - began, os.times()
-        if len(bucket.objects(ORDERS.topic)) != 2 * PARTITIONS * OBJECTS:
-            raise LoadError("the restore has not copied each object once")
+        if server.stored_segments != partitions * (OBJECTS + bool(tail_minutes)):
+            raise LoadError(
+                "the restore has not copied each object once, with one more for a partition's tails"
+            )
+    ends = [partition["endOffset"] for partition in report["topics"][0]["partitions"]]
+    if ends != [OBJECTS + tail_minutes] * partitions:
+        raise LoadError(f"the restore has not reached the last records: {report['warnings']}")
     cpu_s = times.children_user + times.children_system
+    chain = f", and {tail_minutes} minutes of tails" if tail_minutes else ""
     print(
-        f"{PARTITIONS} partitions with {OBJECTS} objects each: {elapsed_s:.0f} s, with {cpu_s:.0f} s of CPU"
+        f"{partitions} partitions with {OBJECTS} objects each{chain}: {elapsed_s:.0f} s, with {cpu_s:.0f} s of CPU"
     )
