@@ -288,7 +288,7 @@ e2e-kind: $(STAMP) ## the same on kind, with a bucket; E2E_WORKERS=0 uses one no
 SEEDS ?= 0:200
 MODE ?= replication
 .PHONY: simulate
-simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks, mirrors or calm
+simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, tails, rollbacks, mirrors or calm
 	$(TURN) $(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
 
 # The models pass stand-ins to the rules of the product, which compiled modules reject. So COMPILED=1 has no effect.
@@ -382,6 +382,10 @@ restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy 
 .PHONY: restore-points
 restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
 	$(TURN) $(BIN)/python -m tests.crash.point_run
+
+.PHONY: restore-tails
+restore-tails: $(STAMP) ## five times: kill three brokers with tails and 1,000 active partitions, and lose at most 15 s
+	$(TURN) $(BIN)/python -m tests.crash.tail_run $(OPTIONS)
 
 .PHONY: restore-drill
 restore-drill: $(STAMP) ## run drills beside a loaded cluster on MinIO, interrupt them, and damage the bucket [micromamba]

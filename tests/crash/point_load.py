@@ -83,11 +83,15 @@ def bank(bootstrap: str, journal: Path) -> Iterator[None]:
             process.kill()
 
 
+def read_journal(journal: Path) -> list[tuple[float, list[int]]]:
+    """Return the Unix time and the transfers of each confirmed commit."""
+    # The kill may have cut the last line.
+    return [tuple(json.loads(line)) for line in journal.read_text().split("\n")[:-1]]
+
+
 def committed_before(journal: Path, moment: float) -> set[int]:
     """Return the transfers whose commit was confirmed before a Unix time."""
-    # The kill may have cut the last line.
-    entries = map(json.loads, journal.read_text().split("\n")[:-1])
-    return {transfer for at, transfers in entries if at < moment for transfer in transfers}
+    return {transfer for at, transfers in read_journal(journal) if at < moment for transfer in transfers}
 
 
 def word_count(bootstrap: str, directory: Path) -> JavaProgram:
