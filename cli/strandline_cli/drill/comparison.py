@@ -11,6 +11,7 @@ from functools import partial
 from strandline_cli.drill.digest import Digest, Span
 from strandline_cli.drill.promise import Promise, PromisedPartition, PromisedTopic
 from strandline_cli.drill.report import DrillReport
+from strandline_cli.drill.tail_digest import TailSpan
 from strandline_cli.kafka.cluster import Cluster
 from strandline_cli.kafka.connections import Connections
 from strandline_cli.kafka.endpoint import Endpoint
@@ -51,7 +52,7 @@ class Comparison:
         connections: Connections,
         endpoint: Endpoint,
         promise: Promise,
-        digests: Mapping[Span, Digest],
+        digests: Mapping[Span | TailSpan, Digest],
         report: DrillReport,
     ) -> None:
         self._cluster = Cluster(connections)
@@ -118,7 +119,7 @@ class Comparison:
         else:
             self._fail(f"{name} has an open transaction, which blocks consumers at offset {offset}")
 
-    def _compare_records(self, name: str, spans: Sequence[Span], served: _ServedRecords) -> None:
+    def _compare_records(self, name: str, spans: Sequence[Span | TailSpan], served: _ServedRecords) -> None:
         for index, span in enumerate(spans):
             expected, actual = self._digests[span], served.by_span_index[index]
             self._checked.records += actual.records

@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 from strandline_broker.tiering.flush_progress import OPEN_TRANSACTION
 from strandline_broker.tiering.points.attempt import FOLLOWING, JUST_CREATED
 from strandline_broker.tiering.points.frozen import LEADER_CHANGED, NOT_SERVING
+from strandline_broker.tiering.tails.attempt import DELETED
 from strandline_cli.restore.copy import Copy
+from strandline_cli.restore.tails.extender import id_of
 from strandline_cli.restore.target import matches_flush
 from strandline_cli.text import short_age
 from strandline_cluster.validation.quantity import format_time
@@ -25,7 +27,9 @@ MAX_RECORD_AGE_MS: Final = 6 * REFRESH_INTERVAL_MS
 """This allows for two missed rewrites, and for a replica of the bucket that lags by 15 minutes."""
 MAX_BLOCKED_MS: Final = 1_800_000
 """A blocked partition's last upload may precede the restore point by this much, which allows for a short outage."""
-_ROUTINE_REASONS: Final = frozenset((OPTED_OUT, FOLLOWING, JUST_CREATED, LEADER_CHANGED, NOT_SERVING))
+_ROUTINE_REASONS: Final = frozenset(
+    (OPTED_OUT, FOLLOWING, JUST_CREATED, LEADER_CHANGED, NOT_SERVING, DELETED)
+)
 """The reasons for which a restore point leaves out partitions of a healthy cluster."""
 
 
@@ -33,6 +37,7 @@ class Basis(StrEnum):
     """The event to which a restore returns."""
 
     POINT = "restore point"
+    TAIL = "last tail"
     FLUSH = "flush"
     UPLOAD = "last upload"
 
@@ -92,10 +97,14 @@ def loss_of(copy: Copy, now_ms: int) -> Loss:
     if copy.state.point is not None:
         taken_at_ms = copy.state.point.taken_at_ms
         since_ms = min([taken_at_ms, *(blocked.uploaded_at_ms for blocked in _blocked_partitions(copy))])
-        return Loss(Basis.POINT if since_ms == taken_at_ms else Basis.UPLOAD, since_ms, now_ms, known_offsets)
+        basis = Basis.TAIL if copy.state.tail_count else Basis.POINT
+        return Loss(basis if since_ms == taken_at_ms else Basis.UPLOAD, since_ms, now_ms, known_offsets)
     record = copy.source.stored.record
     if record is not None and record.flush is not None and matches_flush(copy.source, copy.found):
         return Loss(Basis.FLUSH, record.flush.requested_at_ms, now_ms, known_offsets)
+    tail = copy.state.tails.complete_tail if copy.state.tails is not None else None
+    if tail is not None and not any(id_of(partition.keys) in tail.uncovered for partition in partitions):
+        return Loss(Basis.TAIL, tail.head.taken_at_ms, now_ms, known_offsets)
     times_ms = [partition.manifest.written_at_ms for partition in partitions if partition.manifest.end_offset]
     return Loss(Basis.UPLOAD, max(times_ms, default=None), now_ms, known_offsets)
 

@@ -49,4 +49,5 @@ async def find_damage_after_point(
 def _unpromised_spans(partitions: Sequence[FoundPartition], promise: Promise) -> Iterator[Span]:
     promised_keys = {span.key for span in promise.spans()}
     for partition in partitions:
-        yield from (span for span in promised_partition(partition).spans if span.key not in promised_keys)
+        spans = promised_partition(partition).spans
+        yield from (span for span in spans if isinstance(span, Span) and span.key not in promised_keys)

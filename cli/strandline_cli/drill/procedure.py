@@ -4,7 +4,7 @@
 |---|---|
 | plan | plans the real restore, and judges the age of the backup |
 | copy | restores the source into the scratch space, as a temporary cluster |
-| checksum | reads the source's segments again, and keeps a digest of each |
+| checksum | reads the source's segments and tails again, and keeps a digest of each segment and each partition's tails |
 | start | starts a broker on the copy |
 | compare | reads the copy through the Kafka protocol, and compares it with the source |
 
@@ -18,7 +18,7 @@ import asyncio
 import contextlib
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
@@ -32,11 +32,12 @@ from strandline_cli.drill.promise import (
     Promise,
     PromisedPartition,
     promise_of,
-    promised_partition,
     read_point,
     select_topics,
 )
 from strandline_cli.drill.report import DrillReport, Phase
+from strandline_cli.drill.tail_digest import TailSpan, digest_tails
+from strandline_cli.drill.tail_promise import TailEnd, promised_with_tails, read_chain, read_last_ends
 from strandline_cli.errors import CommandError
 from strandline_cli.export.bucket_topics import choose_cluster
 from strandline_cli.kafka.connections import open_connections
@@ -46,6 +47,7 @@ from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.missing import missing_warnings
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.source import Source, StalledError, describe, find_by_id, source_of
+from strandline_cli.restore.tail_report import tail_warnings
 from strandline_cli.restore.target import SourceChangedError
 from strandline_cli.store.bucket import BucketChoice
 from strandline_cli.store.layout import DataDir, LayoutError
@@ -60,10 +62,11 @@ from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.restore_point import OPTED_OUT, POINTS_FAILED, load_newest_point
 from strandline_tiered.restore.cluster_catalog import read_clusters
-from strandline_tiered.restore.plan import TIERING, Choice, FoundTopic, PartitionPlan
+from strandline_tiered.restore.plan import TIERING, Choice, FoundPartition, FoundTopic, PartitionPlan
 from strandline_tiered.stores.object_slots import OBJECTS_AT_ONCE, ObjectSlots
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
 from strandline_tiered.stores.workers import run_workers
+from strandline_tiered.tails.tail import TailHead
 
 MAX_ATTEMPTS: Final = 10
 PROGRESS_INTERVAL_S: Final = 5.0
@@ -112,7 +115,7 @@ class Drill:
         self._report = report
         self._show = show
         self._copy_id = uuid4()
-        self._digests: dict[Span, Digest] = {}
+        self._digests: dict[Span | TailSpan, Digest] = {}
         self._slots = ObjectSlots(OBJECTS_AT_ONCE, _LARGE_READS_AT_ONCE)
 
     async def run(self) -> None:
@@ -153,14 +156,24 @@ class Drill:
         """Take the first three phases."""
         async with self._phase(Phase.PLAN, lambda: "reading the manifests"):
             restore = await self._plan(store, attempt)
-            copy = restore.copy
-            topics = select_topics(copy.state.newest, self._options.topics)
-            at_point = await _read_point(copy, topics)
+        with contextlib.closing(restore.copy):
+            return restore, await self._copy_and_digest(restore)
+
+    async def _copy_and_digest(self, restore: Restore) -> Promise:
+        copy = restore.copy
+        topics = select_topics(copy.state.newest, self._options.topics)
+        async with self._phase(Phase.PLAN, lambda: "reading the manifests"):
+            with _noticing_changes():
+                at_point = await _read_point(copy, topics)
+                tail_ends = await _read_tail_ends(copy, topics, at_point)
 
         def current_promise() -> Promise:
-            return promise_of(copy.source, topics, at_point | _uncovered_partitions(copy, topics))
+            return promise_of(copy.source, topics, at_point | _uncovered_partitions(copy, topics, tail_ends))
 
-        if self._digests:
+        is_retry = bool(self._digests)
+        # A running source deletes its tails at the next point, which may come long before the end of the copy.
+        await self._digest_tails(copy, current_promise())
+        if is_retry:
             # Only the newest segments lack a digest. They may be replaced again while the restore checks its copies.
             await self._digest_source(copy.source.bucket, current_promise())
         if Phase.COPY not in self._report.durations_s:
@@ -171,10 +184,11 @@ class Drill:
             await restore.copy_objects()
         self._report.copied_bytes = progress.bytes
         promise = current_promise()
+        await self._digest_tails(copy, promise)
         await self._digest_source(copy.source.bucket, promise)
         await self._check_newest_uploads(copy, topics, promise)
         self._judge_source(copy, promise)
-        return restore, promise
+        return promise
 
     async def _plan(self, store: ClusterStore, attempt: int) -> Restore:
         now_ms = time.time_ns() // 1_000_000
@@ -193,7 +207,11 @@ class Drill:
             strict=True,
         )
         restore = Restore(copy, Target(store, "", CLUSTER_NAME, None, brokers=1, is_temporary=True))
-        await restore.prepare()
+        try:
+            await restore.prepare()
+        except BaseException:
+            copy.close()
+            raise
         return restore
 
     async def _find_source(self, now_ms: int) -> Source:
@@ -227,7 +245,8 @@ class Drill:
     async def _digest_source(self, bucket: ObjectStore, promise: Promise) -> None:
         """Compute the missing digests. Raises SourceChangedError if a segment has vanished."""
         spans = list(promise.spans())
-        self._digests = {span: self._digests[span] for span in spans if span in self._digests}
+        promised = {*spans, *promise.tail_spans()}
+        self._digests = {span: digest for span, digest in self._digests.items() if span in promised}
         remaining = (span for span in spans if span not in self._digests)
 
         async def work() -> None:
@@ -237,11 +256,25 @@ class Drill:
                     with contextlib.suppress(NoSuchObject):
                         self._digests[span] = await digest_span(bucket, span)
 
-        async with self._phase(Phase.CHECKSUM, lambda: f"{len(self._digests)} of {len(spans)} segments"):
+        async with self._phase(Phase.CHECKSUM, lambda: f"{len(self._digests)} of {len(promised)} segments"):
             await run_workers(OBJECTS_AT_ONCE, work)
         for span in spans:
             if span not in self._digests:
                 raise SourceChangedError(f"the source no longer has {span.key}")
+
+    async def _digest_tails(self, copy: Copy, promise: Promise) -> None:
+        """Compute the missing digests of the tails. Raises CommandError if the tails lack promised offsets."""
+        spans = [span for span in promise.tail_spans() if span not in self._digests]
+        if not spans:
+            return
+        async with self._phase(Phase.CHECKSUM, lambda: "the tails"):
+            with _noticing_changes():
+                digests = await digest_tails(copy.source, _readable_tails(copy), spans)
+        self._digests.update(digests.items())
+        for span in spans:
+            if span not in self._digests:
+                causes = [*tail_warnings(copy.state), _VERIFY_ADVICE]
+                raise CommandError(f"the tails up to {span.key} lack some of their records: {causes[0]}")
 
     async def _check_newest_uploads(self, copy: Copy, topics: Sequence[FoundTopic], promise: Promise) -> None:
         """Report damage after the restored point, unless the user has chosen a recovery target or an earlier time."""
@@ -258,8 +291,15 @@ class Drill:
         now_ms = self._options.as_of_ms or copy.started_at_ms
         report.loss = loss_of(copy, now_ms)
         report.warnings += _warnings(copy, promise)
-        for problem in staleness_problems(copy.source.stored.record, copy.state.point, now_ms):
+        for problem in staleness_problems(copy.source.stored.record, copy.state.base_point, now_ms):
             report.add_problem(problem)
+        # A source that takes no tails loses nothing if their prefix is denied.
+        is_only_denied = copy.state.tails is not None and not copy.state.tails.are_expected
+        for problem in tail_warnings(copy.state):
+            if is_only_denied:
+                report.warnings.append(problem)
+            else:
+                report.add_problem(problem)
         for problem in blocked_upload_problems(copy):
             report.add_problem(problem)
         for problem in _selection_problems(self._options.topics, promise):
@@ -267,7 +307,8 @@ class Drill:
 
     async def _start_and_compare(self, store: ClusterStore, restore: Restore, promise: Promise) -> None:
         scratch, checked = self._scratch, self._report.checked
-        total = size(sum(span.entry.size for span in promise.spans()))
+        tail_bytes = sum(head.size for head in _readable_tails(restore.copy))
+        total = size(sum(span.entry.size for span in promise.spans()) + tail_bytes)
         async with contextlib.AsyncExitStack() as stack:
             async with self._phase(Phase.START, lambda: "waiting for the broker"):
                 await _create_objects(store, restore)
@@ -310,24 +351,56 @@ async def _default_target(source: Source) -> RecoveryTarget:
     return RecoveryTarget.POINT
 
 
-async def _read_point(copy: Copy, topics: Sequence[FoundTopic]) -> dict[PartitionKeys, PromisedPartition]:
-    """Read the promise of the restored point. A running source may have replaced that point by the end of the copy."""
-    if copy.state.point is None:
-        return {}
+@contextlib.contextmanager
+def _noticing_changes() -> Iterator[None]:
+    """Raise SourceChangedError if an object that the restore has just read is gone."""
     try:
-        return await read_point(copy.source, copy.state.point, topics)
+        yield
     except NoSuchObject as error:
         raise SourceChangedError(f"the source no longer has {error}") from error
+    except FormatError as error:
+        # The readers of tails report a missing object as a FormatError.
+        if isinstance(error.__cause__, NoSuchObject):
+            raise SourceChangedError(f"the source no longer has {error.__cause__}") from error
+        raise
 
 
-def _uncovered_partitions(copy: Copy, topics: Sequence[FoundTopic]) -> dict[PartitionKeys, PromisedPartition]:
+def _readable_tails(copy: Copy) -> list[TailHead]:
+    return copy.state.tails.readable if copy.state.tails is not None else []
+
+
+async def _read_point(copy: Copy, topics: Sequence[FoundTopic]) -> dict[PartitionKeys, PromisedPartition]:
+    """Read the promise of the restored point. A running source may have replaced that point by the end of the copy."""
+    point, tails = copy.state.base_point, copy.state.tails
+    if point is None:
+        return {}
+    if tails is not None and tails.chain is not None and tails.chain.heads:
+        return await read_chain(copy.source, point, tails.chain.heads[-1], topics)
+    return await read_point(copy.source, point, topics)
+
+
+async def _read_tail_ends(
+    copy: Copy, topics: Sequence[FoundTopic], at_point: Collection[PartitionKeys]
+) -> dict[PartitionKeys, TailEnd]:
+    """Return where the partitions that no point fixes end in their last tails."""
+    point = copy.state.point
+    if point is not None and not point.uncovered:
+        return {}
+    ends = await read_last_ends(copy.source, _readable_tails(copy), topics, at_point)
+    return {keys: end for keys, end in ends.items() if not copy.state.is_at_point(keys)}
+
+
+def _uncovered_partitions(
+    copy: Copy, topics: Sequence[FoundTopic], tail_ends: Mapping[PartitionKeys, TailEnd]
+) -> dict[PartitionKeys, PromisedPartition]:
     """Return the promise for the partitions that no point fixes. The copy may have read their manifests again."""
-    reread = {partition.keys: partition for topic in copy.found for partition in topic.partitions}
+    stored = {keys: FoundPartition(keys, 0) for keys in tail_ends}
+    for topic in topics:
+        stored |= {partition.keys: partition for partition in topic.partitions}
     return {
-        partition.keys: promised_partition(reread.get(partition.keys, partition))
-        for topic in topics
-        for partition in topic.partitions
-        if not copy.state.is_at_point(partition.keys)
+        keys: promised_with_tails(copy.reread.get(keys, partition), tail_ends.get(keys))
+        for keys, partition in stored.items()
+        if not copy.state.is_at_point(keys)
     }
 
 

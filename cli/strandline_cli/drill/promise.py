@@ -1,7 +1,7 @@
 """Derives the *promise* of a bucket: the records, group offsets and ACLs that a restore must bring back.
 
 The promise must not repeat a mistake of the restore. It therefore takes only the source's decoded objects from the
-restore, which tell which point and which manifests were current. It selects topics, cuts partitions and limits offsets
+restore, which tell which point, manifests and tails were current. It selects topics, cuts partitions and limits offsets
 with its own code, and never looks at the restore's plan or at the copy.
 """
 
@@ -13,6 +13,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from strandline_cli.drill.digest import Span
+from strandline_cli.drill.tail_digest import TailSpan
 from strandline_cli.kafka.model import Key
 from strandline_cli.reading.source import Abort
 from strandline_cli.restore.source import Source
@@ -20,10 +21,10 @@ from strandline_cluster.access.acl import AclRule
 from strandline_cluster.bucket.flush import is_opted_out
 from strandline_cluster.settings.mirroring import is_following
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
-from strandline_tiered.formats.manifest import PageRef
+from strandline_tiered.formats.manifest import PageRef, empty_manifest
 from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot
 from strandline_tiered.formats.point_cut import Cut
-from strandline_tiered.formats.restore_point import Point, load_parts
+from strandline_tiered.formats.restore_point import PartitionId, Point, load_parts
 from strandline_tiered.reading.inspection import read_manifest, read_page
 from strandline_tiered.restore.cluster_reader import READS_AT_ONCE
 from strandline_tiered.restore.plan import (
@@ -44,7 +45,8 @@ class PromisedPartition(NamedTuple):
 
     offsets: range = range(0)
     """From the log start to the end."""
-    spans: tuple[Span, ...] = ()
+    spans: tuple[Span | TailSpan, ...] = ()
+    """In the order of their offsets. Only the last one can be in the tails."""
     snapshot: OffsetsSnapshot | None = None
     """The group offsets, if the partition belongs to an internal topic."""
 
@@ -70,7 +72,14 @@ class Promise:
     """The selected topics whose uploads are switched off."""
 
     def spans(self) -> Iterator[Span]:
-        """Yield the spans of all partitions."""
+        """Yield the spans in the segments of all partitions."""
+        return (span for span in self._all_spans() if isinstance(span, Span))
+
+    def tail_spans(self) -> Iterator[TailSpan]:
+        """Yield the spans in the tails."""
+        return (span for span in self._all_spans() if isinstance(span, TailSpan))
+
+    def _all_spans(self) -> Iterator[Span | TailSpan]:
         for topic in self.topics.values():
             for partition in topic.partitions:
                 yield from partition.spans
@@ -105,25 +114,35 @@ async def read_point(
         for (topic_id, index), snapshot in snapshots.items()
         if topic_id in keys_by_id
     }
+    for keys, stored in (await read_cut_manifests(source, cuts, keys_by_id)).items():
+        partitions[keys] = promised_partition(stored, cuts[keys.topic_id, keys.partition])
+    return partitions
+
+
+async def read_cut_manifests(
+    source: Source, cuts: Mapping[PartitionId, Cut], keys_by_id: Mapping[UUID, TopicKeys]
+) -> dict[PartitionKeys, FoundPartition]:
+    """Return the partitions of some topics with the manifests that their cuts name. Raises like `read_point`."""
+    partitions = {}
     remaining = iter(cuts.items())
 
     async def work() -> None:
         for (topic_id, index), cut in remaining:
             if topic_id in keys_by_id:
                 keys = keys_by_id[topic_id].partition(index)
-                partitions[keys] = await _read_cut(source.bucket, keys, cut)
+                partitions[keys] = await _read_cut_manifest(source.bucket, keys, cut)
 
     await run_workers(READS_AT_ONCE, work)
     return partitions
 
 
-async def _read_cut(store: ObjectStore, keys: PartitionKeys, cut: Cut) -> PromisedPartition:
+async def _read_cut_manifest(store: ObjectStore, keys: PartitionKeys, cut: Cut) -> FoundPartition:
     if cut.manifest is None:
-        return PromisedPartition(range(cut.end_offset, cut.end_offset))
+        return FoundPartition(keys, 0, empty_manifest(keys.topic_id, keys.partition, cut.end_offset))
     manifest = await read_manifest(store, keys, cut.manifest)
     references = [part for part in manifest.parts if isinstance(part, PageRef)]
     pages = {page.name: await read_page(store, keys, page) for page in references}
-    return promised_partition(FoundPartition(keys, 0, manifest, pages), cut)
+    return FoundPartition(keys, 0, manifest, pages)
 
 
 def promised_partition(stored: FoundPartition, cut: Cut | None = None) -> PromisedPartition:
@@ -153,9 +172,11 @@ def promise_of(
 ) -> Promise:
     """Return the promise for the selected `topics`. A partition that is not in `partitions` must be empty."""
     promise = Promise()
+    # A new partition may be in a tail before the topic manifest has the new count.
+    counts = {keys.topic_id: keys.partition + 1 for keys in sorted(partitions)}
     for topic in topics:
         if topic.keys.topic not in INTERNAL_TOPICS:
-            _add_topic(promise, topic, partitions)
+            _add_topic(promise, topic, partitions, counts.get(topic.keys.topic_id, 0))
     # Share groups identify a topic by its id, and consumer groups by its name.
     names_by_id = {str(topic.topic_id): name for name, topic in promise.topics.items()}
     for keys, partition in partitions.items():
@@ -169,11 +190,16 @@ def promise_of(
 
 
 def _add_topic(
-    promise: Promise, topic: FoundTopic, partitions: Mapping[PartitionKeys, PromisedPartition]
+    promise: Promise,
+    topic: FoundTopic,
+    partitions: Mapping[PartitionKeys, PromisedPartition],
+    least_count: int,
 ) -> None:
     assert topic.manifest is not None, "only topics with a manifest are selected"
     # A new partition may upload before the topic manifest has the new count.
-    count = max([topic.manifest.partitions, *(stored.keys.partition + 1 for stored in topic.partitions)])
+    count = max(
+        [topic.manifest.partitions, least_count, *(stored.keys.partition + 1 for stored in topic.partitions)]
+    )
     promised = [partitions.get(topic.keys.partition(index), PromisedPartition()) for index in range(count)]
     if is_opted_out(topic.manifest.config):
         promise.opted_out.append(topic.keys.topic)

@@ -34,7 +34,8 @@ class PointReport:
     def __init__(self, point: Point, state: SourceState, restored: Collection[UUID], source: Source) -> None:
         kind = "tail" if state.tail_count else "restore point"
         self._origin = f"the selected {kind}" if source.point_time else f"its last {kind}"
-        if state.tails is not None and state.tails.problem and state.tail_count:
+        chain = state.tails.chain if state.tails is not None else None
+        if chain is not None and chain.heads and chain.problem:
             self._origin = "its last usable tail"
         self._tail_fields: dict[str, Any] = {}
         if state.base_point is not None and state.tail_count:

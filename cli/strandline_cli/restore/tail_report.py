@@ -36,7 +36,7 @@ def tail_warnings(state: SourceState) -> Iterator[str]:
         return
     if tails.problem:
         effect = "the newest records may be missing"
-        if state.point is not None:
+        if state.point is not None and tails.chain is not None and tails.chain.problem:
             effect = f"the restore ends at {format_time(state.point.taken_at_ms)}"
         yield (
             f"{effect}, because a tail cannot be used: {tails.problem}. "

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 from typing import NamedTuple
 
 from tests.harness.tiered.bucket_support import NEW, OLD, WRITTEN_MS
+from tests.virtual.virtual_run import run_with_virtual_threads
 
 from strandline_broker.log.producers import decode as decode_producers
 from strandline_broker.log.state.transactions import decode_aborted
@@ -39,6 +41,11 @@ class CopiedLog(NamedTuple):
     @property
     def offsets(self):
         return [int(value.partition(b"@")[0]) for value in self.values]
+
+
+def on_loop(test):
+    """Make an asynchronous test run on virtual time, with its threads' jobs on the loop."""
+    return functools.wraps(test)(lambda *args, **kwargs: run_with_virtual_threads(test(*args, **kwargs)))
 
 
 async def planned(

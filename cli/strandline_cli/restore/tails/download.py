@@ -89,15 +89,15 @@ class Download:
         self._slots = ObjectSlots(OBJECTS_AT_ONCE, _LARGE_OBJECTS_AT_ONCE)
         self._writing = asyncio.Lock()
         self._last_records: dict[PartitionId, Extent] = {}
-        self.fetched: set[PointName] = set()
+        self._fetched: set[PointName] = set()
         """The tails that were requested, including the damaged ones."""
         self.damaged: dict[PointName, str] = {}
         """Why a tail cannot be used, as a clause that names a key."""
 
     async def fetch(self, heads: Iterable[TailHead]) -> None:
         """Download the tails that were not requested before. Raises Unavailable, SourceFailed."""
-        new_heads = [head for head in heads if head.name not in self.fetched]
-        self.fetched.update(head.name for head in new_heads)
+        new_heads = [head for head in heads if head.name not in self._fetched]
+        self._fetched.update(head.name for head in new_heads)
         remaining = ((head, ref) for head in new_heads for ref in head.objects)
 
         async def work() -> None:

@@ -9,13 +9,13 @@ from strandline_cli.restore.tails.after_uploads import UploadExtension
 from strandline_cli.restore.tails.at_tail import AtTail, ChainRestore
 from strandline_cli.restore.tails.extender import Extender
 from strandline_cli.restore.tails.listing import NEVER_IN_TAILS, TailListing
-from strandline_tiered.formats.keys import PartitionKeys, PointName
+from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.restore_point import PartitionId, Point
 from strandline_tiered.restore.plan import Choice, FoundPartition, FoundTopic
 from strandline_tiered.restore.point_restore import AtPoint
 from strandline_tiered.stores.object_store import ObjectStore
 from strandline_tiered.tails.chain import Chain
-from strandline_tiered.tails.tail import StoredTail
+from strandline_tiered.tails.tail import StoredTail, TailHead
 
 
 class RestoredTails:
@@ -109,8 +109,13 @@ class RestoredTails:
         return None if is_below_point else tail
 
     @property
-    def used_names(self) -> list[PointName]:
-        """The tails that have supplied records or the end of a partition, in ascending order."""
-        download = self._extender.download
-        goals = self._uploads.goals.values() if self._uploads is not None else ()
-        return sorted(download.fetched.union(goal.tail for goal in goals).difference(download.damaged))
+    def readable(self) -> list[TailHead]:
+        """The listed tails in which no damage was found, in ascending order."""
+        damaged = self._extender.download.damaged
+        return [head for name, head in self.listing.whole.items() if name not in damaged]
+
+    @property
+    def are_expected(self) -> bool:
+        """Whether the listing or the point shows that the source takes tails."""
+        has_ends = self._point is not None and self._point.ends is not None
+        return has_ends or bool(self.listing.whole or self.listing.unusable)

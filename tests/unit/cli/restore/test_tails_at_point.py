@@ -5,11 +5,11 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
-from tests.harness.restore.copied_logs import copied, copy_of, planned, report_of
+from tests.harness.restore.copied_logs import copied, copy_of, on_loop, planned, report_of
 from tests.harness.tiered.bucket_support import NEW, OLD, ORDERS, put_topic
 from tests.harness.tiered.built_tails import BuiltSource
+from tests.virtual import versioned_store
 from tests.virtual.memory_store import MemoryStore
-from tests.virtual.virtual_run import run_with_virtual_threads
 
 from strandline_cli.restore.source import StalledError
 from strandline_cli.restore.target import SourceChangedError
@@ -19,6 +19,7 @@ from strandline_tiered.formats.keys import TopicKeys, tails_prefix
 from strandline_tiered.formats.offsets_snapshot import TopicPartition
 from strandline_tiered.formats.topic_manifest import FINAL
 from strandline_tiered.restore.plan import Choice
+from strandline_tiered.stores.history import AsOfStore
 from strandline_tiered.stores.object_store import Rejected, Unavailable
 from strandline_tiered.tails.tail import encode_tail
 
@@ -28,10 +29,6 @@ OTHER = TopicKeys(OLD, "other", UUID(int=7))
 @pytest.fixture
 def source():
     return BuiltSource(MemoryStore())
-
-
-def on_loop(test):
-    return functools.wraps(test)(lambda *args, **kwargs: run_with_virtual_threads(test(*args, **kwargs)))
 
 
 def time_of(tail):
@@ -443,3 +440,16 @@ async def test_unselected_topics_are_not_examined_until_they_are_kept(source):
     await copy.keep(frozenset({"other"}))
     await copy.run()
     assert [(await copy_of(copy, log)).offsets for log in logs] == [[0, 1]] * 2
+
+
+@on_loop
+async def test_an_earlier_time_restores_the_tails_that_existed_then(monkeypatch):
+    source = BuiltSource(versioned_store.VersionedStore())
+    monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: source.now_ms)
+    logs, _, tails = await three_tails(source)
+    await source.point()
+    await source.store.delete([key for key in source.store.objects if "/tails/" in key])
+    view = AsOfStore(source.store.history, tails[1].head.taken_at_ms + 1000)
+    copy = await copied(view, into=MemoryStore())
+    assert ((await copy_of(copy, logs[0])).offsets, committed_offset(copy)) == (list(range(6)), 6)
+    assert (report_of(copy).to_object()["tailTime"], tail_warnings(copy)) == (time_of(tails[1]), [])

@@ -1,0 +1,144 @@
+"""Random histories of transactions, gaps, overlaps and deletions restore exactly the committed records."""
+
+from unittest import mock
+
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.harness.restore.copied_logs import NEWEST, POINT, copy_of, planned
+from tests.harness.tiered.bucket_support import ORDERS
+from tests.harness.tiered.built_tails import BuiltSource
+from tests.virtual.memory_store import MemoryStore
+from tests.virtual.virtual_run import run_with_virtual_threads
+
+from strandline_broker.wire.batch import iter_records
+from strandline_cli.drill import procedure
+from strandline_cli.drill.digest import digest_span
+from strandline_cli.drill.promise import promise_of
+from strandline_cli.drill.tail_digest import digest_tails
+from strandline_cli.restore.tails import segments
+
+PRODUCERS = st.integers(1, 3)
+STEPS = st.one_of(
+    st.tuples(st.just("append"), st.none() | PRODUCERS, st.integers(1, 3)),
+    st.tuples(st.just("end"), PRODUCERS, st.booleans()),
+    st.tuples(
+        st.sampled_from(["tail", "tail", "elect", "compact", "delete"]), st.integers(0, 30), st.booleans()
+    ),
+)
+
+
+def cleanable(log, frozen_from):
+    """Return the batches without a producer that no point or tail has yet."""
+    return [batch for batch in log.batches if batch.start >= frozen_from and batch.producer is None]
+
+
+async def take_step(source, log, step, stored_end):
+    match step:
+        case "append", producer, count:
+            log.append(count, producer=producer)
+        case "end", producer, commit:
+            log.end_transaction(producer, commit=commit)
+        case "elect", *_:
+            log.epoch += 1
+        case "delete", offset, _:
+            log.log_start = max(log.log_start, min(offset, log.end))
+        case "compact", number, leaves_empty_batch if batches := cleanable(log, stored_end):
+            batch = batches[number % len(batches)]
+            if leaves_empty_batch:
+                log.empty(batch.start, batch.end)
+            else:
+                log.batches.remove(batch)
+
+
+def committed_values(log, start, end, known_below):
+    """The oracle. A transaction counts if it commits below `end`, or at any time if it began below `known_below`."""
+    values, pending = [], {}
+    for batch in log.batches:
+        if batch.outcome is not None:
+            first_offset, records = pending.pop(batch.producer, (end, []))
+            if batch.outcome and (batch.start < end or first_offset < known_below):
+                values += records
+            continue
+        records = [
+            (record.offset, record.value)
+            for record in iter_records(batch.data)
+            if start <= record.offset < end
+        ]
+        if batch.producer is None:
+            values += records
+        else:
+            pending.setdefault(batch.producer, (batch.start, []))[1].extend(records)
+    return [value for _, value in sorted(values)]
+
+
+async def promised_record_count(copy):
+    """Return the number of records in the drill's promise, which must be derived from the same bucket."""
+    topics = copy.state.newest
+    at_point = await procedure._read_point(copy, topics)
+    tail_ends = await procedure._read_tail_ends(copy, topics, at_point)
+    promise = promise_of(
+        copy.source, topics, at_point | procedure._uncovered_partitions(copy, topics, tail_ends)
+    )
+    digests = [await digest_span(copy.source.bucket, span) for span in promise.spans()]
+    digests += (await digest_tails(copy.source, copy.state.tails.readable, promise.tail_spans())).values()
+    return sum(digest.records for digest in digests)
+
+
+async def check_history(before, after, overlaps, upload_choice):
+    source = BuiltSource(MemoryStore())
+    (log,) = await source.create(ORDERS)
+    await source.point()
+    for step in before:
+        await (source.tail() if step[0] == "tail" else take_step(source, log, step, log.end))
+    previous = (await source.tail()).head.name
+    log.append(producer=1)
+    pending, stored_end, point_start = source.cut_point(), log.end, log.log_start
+    previous = previous if overlaps else pending.point.name
+    for step in [*after, ("tail",)]:
+        if step[0] == "tail":
+            tail = await source.tail(previous=previous)
+            previous, stored_end = tail.head.name, log.end
+        else:
+            await take_step(source, log, step, stored_end)
+    end = tail.ends[log.id]
+    for producer in (1, 2, 3):
+        log.end_transaction(producer, commit=producer != 2)
+    # The point's manifest ends with any batch from its cut on. The freeze has kept its log start.
+    log.log_start, cut = point_start, pending.point.ends[log.id].offset
+    boundaries = [batch.end for batch in log.batches if batch.end >= cut]
+    uploaded_end = boundaries[upload_choice % len(boundaries)]
+    await source.upload(log, uploaded_end)
+    await source.store_point(pending)
+
+    for target in (POINT, NEWEST):
+        copy = await planned(source.store, target, into=MemoryStore())
+        assert (copy.state.tails.problem, copy.state.tails.incomplete) == ("", [])
+        await copy.run()
+        restored = await copy_of(copy, log)
+        start, stop, known_below = restored.manifest.log_start, end.offset, 0
+        if target is NEWEST:
+            stop, known_below = max(stop, uploaded_end), uploaded_end if start < uploaded_end else 0
+        # A manifest that is later than the tail has a log start of its own.
+        assert start == end.log_start or (
+            target is NEWEST and uploaded_end > end.offset and start == point_start
+        )
+        assert restored.manifest.end_offset == stop
+        assert restored.values == committed_values(log, start, stop, known_below)
+        if start < stop:
+            open_producers = {transaction.producer_id for transaction in log.transactions_at(stop)[0]}
+            assert set(restored.open_producers) == open_producers
+        # The drill counts whole batches, also one that begins below the log start.
+        first_batch = min([start, *(batch.start for batch in log.between(start, stop))])
+        assert await promised_record_count(copy) == len(committed_values(log, first_batch, stop, known_below))
+
+
+@given(
+    before=st.lists(STEPS, max_size=8),
+    after=st.lists(STEPS, max_size=25),
+    overlaps=st.booleans(),
+    upload_choice=st.integers(0, 30),
+    segment_bytes=st.sampled_from([1, 300, segments.SEGMENT_BYTES]),
+)
+def test_a_restore_has_the_committed_records(before, after, overlaps, upload_choice, segment_bytes):
+    with mock.patch.object(segments, "SEGMENT_BYTES", segment_bytes):
+        run_with_virtual_threads(check_history(before, after, overlaps, upload_choice))
