@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from strandline_cli.restore.tails.download import UNREADABLE, describe_unreadable
 from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions
@@ -24,6 +24,14 @@ from strandline_tiered.tails.chain import load_tail
 from strandline_tiered.tails.tail import StoredTail, TailHead
 
 _READS_AT_ONCE: Final = 16
+
+
+class _Search(NamedTuple):
+    """The partitions for which lower tails must still be read."""
+
+    without_goal: set[PartitionId]
+    needed_from: dict[PartitionId, int]
+    """For each partition with a goal, the first offset that its manifest lacks and its log start permits."""
 
 
 class UploadExtension:
@@ -94,22 +102,50 @@ class UploadExtension:
     async def _choose_goals(self) -> list[TailHead]:
         """Set `goals` and `highest`, and return the tails to download. Reads back only until the manifests are reached."""
         self.goals, self.highest = {}, None
-        pending: set[PartitionId] = set()
+        search = _Search(set(), {})
         needed = []
         async with contextlib.aclosing(self._tails_from_highest()) as tails:
             async for tail in tails:
                 if self.highest is None:
-                    self.highest, pending = tail, self._partitions_known_at(tail)
-                pending = {partition for partition in pending if self._may_be_in(partition, tail)}
-                for partition in pending.intersection(tail.ends):
-                    self.goals.setdefault(partition, Goal.of(tail, partition))
-                    if tail.ends[partition].offset <= self._first_needed_offset(partition):
-                        pending.remove(partition)
-                if not pending.isdisjoint(tail.ends):
+                    self.highest = tail
+                    search.without_goal.update(self._partitions_known_at(tail))
+                self._set_goals(search, tail)
+                has_needed_records = self._follow_back(search, tail)
+                if has_needed_records:
                     needed.append(tail.head)
-                if not pending:
+                if not search.without_goal and not search.needed_from:
                     break
         return needed
+
+    def _set_goals(self, search: _Search, tail: StoredTail) -> None:
+        """Set the goal of each partition for which this is the highest tail that covers it."""
+        for partition in sorted(search.without_goal):
+            if not self._extender.is_wanted(partition, tail.head.name):
+                search.without_goal.remove(partition)
+            elif partition in tail.ends:
+                search.without_goal.remove(partition)
+                goal = self.goals[partition] = Goal.of(tail, partition)
+                manifest = self._stored_of(partition).manifest
+                search.needed_from[partition] = max(
+                    manifest.upload_from if manifest else 0, goal.end.log_start
+                )
+
+    def _follow_back(self, search: _Search, tail: StoredTail) -> bool:
+        """End the search for the partitions that need no tail from this one down. Return whether any needs this one."""
+        is_needed = False
+        for partition, needed_from in list(search.needed_from.items()):
+            end = tail.ends.get(partition)
+            if end is None and partition in tail.uncovered:
+                continue
+            if (
+                end is not None
+                and end.offset > needed_from
+                and self._extender.is_wanted(partition, tail.head.name)
+            ):
+                is_needed = True
+            else:
+                del search.needed_from[partition]
+        return is_needed
 
     def _partitions_known_at(self, tail: StoredTail) -> set[PartitionId]:
         known = {*tail.ends, *tail.uncovered}
@@ -117,17 +153,6 @@ class UploadExtension:
             count = topic.manifest.partitions if topic.manifest is not None else 0
             known.update((topic_id, index) for index in range(count))
         return set(filter(self._applies, known))
-
-    def _may_be_in(self, partition: PartitionId, tail: StoredTail) -> bool:
-        """Whether this tail or a lower one may have wanted records of a partition."""
-        is_created_later = (
-            partition in self.goals and partition not in tail.ends and partition not in tail.uncovered
-        )
-        return self._extender.is_wanted(partition, tail.head.name) and not is_created_later
-
-    def _first_needed_offset(self, partition: PartitionId) -> int:
-        manifest = self._stored_of(partition).manifest
-        return max(manifest.upload_from if manifest else 0, self.goals[partition].end.log_start)
 
     async def _tails_from_highest(self) -> AsyncGenerator[StoredTail]:
         names = [name for name in reversed(list(self._listing.whole)) if name not in self._damaged]

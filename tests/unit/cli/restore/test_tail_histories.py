@@ -5,6 +5,7 @@ from unittest import mock
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.restore.copied_logs import NEWEST, POINT, copy_of, planned
+from tests.harness.search import examples
 from tests.harness.tiered.bucket_support import ORDERS
 from tests.harness.tiered.built_tails import BuiltSource
 from tests.virtual.memory_store import MemoryStore
@@ -132,6 +133,7 @@ async def check_history(before, after, overlaps, upload_choice):
         assert await promised_record_count(copy) == len(committed_values(log, first_batch, stop, known_below))
 
 
+@examples(2000)
 @given(
     before=st.lists(STEPS, max_size=8),
     after=st.lists(STEPS, max_size=25),
