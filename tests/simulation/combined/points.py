@@ -9,20 +9,14 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from tests.checks.committed_reads import Seen
-from tests.harness.brokers.in_process import until
-from tests.harness.group.group_requests import committed
-from tests.harness.points.cluster import restore
-from tests.harness.share.share_client import describe_offsets
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Action, Draft, Feature, World
-from tests.simulation.combined.history import GroupPartition, History, Outcome, Promise
-from tests.simulation.combined.restore import INITIALIZATION_S
+from tests.simulation.combined.history import History, Outcome, Promise
+from tests.simulation.combined.restored_cluster import RestoredCluster, RestoredLog, restore_and_read
 from tests.simulation.combined.tail_checks import check_share_offsets, commits_until
 from tests.simulation.faults import CLOCK_OFF_MS
 from tests.virtual.memory_store import DatedCopy, MemoryStore
@@ -33,7 +27,6 @@ from strandline_broker.tiering.points.messages import Links, Request, Response, 
 from strandline_cluster.bucket import restore_points
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
-from strandline_cluster.partitions.internal_topics import SHARE_GROUP_STATE
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.formats.keys import PointName, parse_key
 from strandline_tiered.formats.restore_point import PartitionId, Point, load_newest_point, load_parts
@@ -54,15 +47,6 @@ LOST_TIME = "ms lost with tails: "
 _NO_TOPIC_MANIFEST = re.compile(
     r"(?P<topic_id>[0-9a-f-]{36}) (existed, but the bucket )?has no topic manifest"
 )
-_SUPER_USER = {"type": "simple", "superUsers": ["ANONYMOUS"]}
-
-
-class RestoredLog(NamedTuple):
-    """The records that a consumer reads in a covered partition, and the partition's cut."""
-
-    records: Sequence[Seen]
-    end_offset: int
-    is_compacted: bool
 
 
 class Loss(NamedTuple):
@@ -80,17 +64,6 @@ class Loss(NamedTuple):
     """The promise of the highest tail that was ever stored, with the deletions up to the loss."""
     tail_times: set[str]
     """The times of all tails that were ever stored, as a report writes them."""
-
-
-class RestoredCluster(NamedTuple):
-    """What clients find after a restore, and `status.restore`."""
-
-    status: dict[str, Any]
-    logs: dict[TopicPartition, RestoredLog]
-    """Every partition of the schedule's topics, with the end of its restored log."""
-    log_names: dict[PartitionId, TopicPartition]
-    offsets: dict[GroupPartition, int]
-    share_offsets: dict[GroupPartition, int]
 
 
 def check_point(
@@ -269,7 +242,7 @@ class Points(Feature):
         chain = await load_chain(view, self._cluster_id, point.name)
         last = chain.heads[-1] if chain.heads else point
         ends = await self._covered_ends(view, point, chain)
-        restored = await self._restore(bucket, "Point", as_of)
+        restored = await restore_and_read(self.world, bucket, self._cluster_id, "Point", as_of)
         if restored.status["phase"] == "Stalled":
             findings += self._check_stall(loss, restored.status["message"])
             return
@@ -297,7 +270,8 @@ class Points(Feature):
         return {key: cut.end_offset for key, cut in cuts.items()}
 
     async def _check_newest(self, loss: Loss, findings: list[Finding]) -> None:
-        restored = await self._restore(DatedCopy(loss.objects, loss.as_of_ms), "Newest")
+        bucket = DatedCopy(loss.objects, loss.as_of_ms)
+        restored = await restore_and_read(self.world, bucket, self._cluster_id, "Newest")
         if restored.status["phase"] == "Stalled":
             findings += self._check_stall(loss, restored.status["message"])
             return
@@ -305,44 +279,6 @@ class Points(Feature):
         reported = restored.status.get("tailTime")
         if reported and reported not in loss.tail_times:
             findings.append(("wrong restored time", f"no stored tail has the reported time {reported}"))
-
-    async def _restore(self, bucket: MemoryStore, target: str, as_of: str = "") -> RestoredCluster:
-        """Restore a bucket with the product's code, and read everything from the new cluster."""
-        compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
-        topic_ids: dict[str, UUID] = {}
-        ends: dict[TopicPartition, int] = {}
-        offsets: dict[GroupPartition, int] = {}
-        share_offsets: dict[GroupPartition, int] = {}
-
-        async def inspect(broker: Any, client: Any) -> None:
-            for name, topic in broker.view.topics.items():
-                topic_ids[name] = topic.topic_id
-                for index in range(topic.partition_count if name in compacted else 0):
-                    # The last epoch starts after the restored records, before any marker that the new leader wrote.
-                    ends[name, index] = broker.replicas.partition(name, index).log.epochs.entries[-1][1]
-            for group in sorted({group for group, _ in self.world.history.commits}):
-                found = await committed(client, group=group)
-                offsets.update({(group, partition): offset for partition, offset in found.items()})
-            if self._has_tails and SHARE_GROUP_STATE in topic_ids:
-                share_offsets.update(await self._read_share_offsets(broker, client))
-
-        arguments = (Path("/point"), bucket, self._cluster_id, target)
-        restored = await restore(*arguments, inspect=inspect, as_of=as_of, authorization=_SUPER_USER)
-        logs, log_names = {}, {}
-        for (name, index), end in ends.items():
-            log = log_names[topic_ids[name], index] = (self.journal.label(name, topic_ids[name].bytes), index)
-            logs[log] = RestoredLog(restored.records[name, index], end, compacted[name])
-        return RestoredCluster(restored.status, logs, log_names, offsets, share_offsets)
-
-    async def _read_share_offsets(self, broker: Any, client: Any) -> dict[GroupPartition, int]:
-        await until(lambda: bool(broker.groups.active_slots() and broker.share_coordinator.active_slots()))
-        await asyncio.sleep(INITIALIZATION_S)
-        offsets = {}
-        for group in self.world.share_groups:
-            for topic in (await describe_offsets(client, group.name)).topics:
-                for row in topic.partitions:
-                    offsets[group.name, (topic.topic_name, row.partition_index)] = row.start_offset
-        return offsets
 
     def _check_stall(self, loss: Loss, message: str) -> Iterator[Finding]:
         """Accept only a stall about a topic for which no topic manifest had ever been stored before the loss."""

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 from tests.simulation.combined.history import Ack, History, Outcome, Promise
-from tests.simulation.combined.points import RestoredLog, check_point
+from tests.simulation.combined.points import check_point
+from tests.simulation.combined.restored_cluster import RestoredLog
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.journal import Journal
 from tests.simulation.simulation import LoggedErrors
