@@ -47,6 +47,14 @@ async def becomes_fresh(cluster):
     await eventually(lambda: restorable_age_s(cluster), lambda age_s: age_s < 0.5)
 
 
+async def restart_without_tails(cluster):
+    three = cluster.three
+    for broker_id in range(3):
+        await three.stop(broker_id)
+        broker = await three.start(broker_id, tiering_tail_interval_ms="0")
+        await until(lambda: broker.tiering.store.ownership.may_remove_objects)  # noqa: B023 - used at once
+
+
 async def test_tails_turn_the_points_on_and_store_each_batch_once_without_a_roll(tmp_path):
     async with with_tails(tmp_path, interval_s=None) as cluster:
         await cluster.create("t")
@@ -180,18 +188,96 @@ async def test_a_lost_object_is_replaced_within_one_interval_of_the_points(tmp_p
         assert cluster.state.name != point or await tailed_offsets(cluster) == [0, 1]
 
 
-async def test_an_undelete_ends_the_chain_until_the_next_point(tmp_path):
+async def test_tails_cover_a_deleted_topic_so_that_an_undelete_keeps_transactions_whole(tmp_path):
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await create(cluster.three, "t")
+        await cluster.create("u")
+        producer = await cluster.producer()
+        await becomes_fresh(cluster)
+        await producer.send("t", b"debit")
+        await producer.send("u", b"credit")
+        await producer.end()
         await delete(cluster.three, "t")
         await asyncio.sleep(2 * FRESH_S)
-        assert await restorable_age_s(cluster) < FRESH_S
         await undelete(cluster.three, "t")
+        await asyncio.sleep(2 * FRESH_S)
+        assert await restorable_age_s(cluster) < FRESH_S
+        restored = await cluster.restore()
+        assert (restored.values("t"), restored.values("u")) == ([b"debit"], [b"credit"])
+
+
+async def test_an_offline_deleted_topic_is_left_out_and_its_undelete_waits_for_a_point(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await create(cluster.three, "t", partitions=3, replicas=1)
+        await delete(cluster.three, "t")
+        other = next(
+            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
+        )
+        await cluster.three.crash(other)
+        await asyncio.sleep(FRESH_S)
+        await becomes_fresh(cluster)
+        await cluster.three.start(other)
+        await undelete(cluster.three, "t", partitions=3, replicas=1)
         await until(lambda: "the topic t was left out" in cluster.state.tail_problem)
         await cluster.take_point()
         await until(lambda: not cluster.state.tail_problem)
         await asyncio.sleep(2 * FRESH_S)
         assert await restorable_age_s(cluster) < FRESH_S
+
+
+async def test_a_long_transaction_keeps_the_tails_and_says_why_no_point_follows(tmp_path):
+    async with with_tails(tmp_path) as cluster:
+        await cluster.create("t")
+        producer = await cluster.producer()
+        await cluster.take_point()
+        await producer.send("t", b"open")
+        point = cluster.state.name
+        await until(lambda: "transaction" in cluster.state.problem)
+        assert cluster.state.name == point
+        assert await restorable_age_s(cluster) < FRESH_S
+        await producer.end()
+        await next_point(cluster)
+        assert (cluster.state.problem, cluster.state.uncovered_count) == ("", 0)
+
+
+async def test_a_slow_tail_gives_way_to_delete_records(tmp_path, monkeypatch):
+    monkeypatch.setattr(part, "MAX_BATCHES_BYTES", 200_000)
+    async with with_tails(tmp_path, RARE_POINTS_S, tiering_upload_max_bytes_per_second="50000") as cluster:
+        await cluster.create("t")
+        await becomes_fresh(cluster)
+        await cluster.write("t", *[b"x" * 100_000] * 30)
+        await asyncio.sleep(FRESH_S)
+        began = now()
+        await cluster.delete_records("t", 1)
+        assert 10 < now() - began < 20
+
+
+async def test_tails_that_fail_at_their_last_object_waste_a_limited_multiple_of_the_backlog(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        cluster.faulty.plan = Failing(".tail")
+        await cluster.write("t", b"x" * 100_000)
+        await asyncio.sleep(60)
+        before = len(cluster.keys("-0-0.batches"))
+        await asyncio.sleep(60)
+        assert len(cluster.keys("-0-0.batches")) - before <= 4
+
+
+async def test_the_pauses_of_points_postpone_no_tail(tmp_path):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        cluster.writer.transactions.commit_pause.delaying_s += 60
+        await asyncio.sleep(4 * FRESH_S)
+        assert await restorable_age_s(cluster) < FRESH_S
+
+
+async def test_turning_tails_and_points_off_uploads_the_records_before_it_deletes_the_tails(tmp_path):
+    async with with_tails(tmp_path, interval_s=None) as cluster:
+        await cluster.create("t")
+        await cluster.write("t", b"<precious>")
+        await asyncio.sleep(FRESH_S)
+        await restart_without_tails(cluster)
+        await until(lambda: not cluster.state.protects and not cluster.keys("/tails/"))
+        assert any(b"<precious>" in cluster.memory.objects[key] for key in cluster.keys(".seg"))
 
 
 async def test_a_chain_that_grows_too_large_stops_the_tails_and_says_so(tmp_path, monkeypatch):
@@ -229,6 +315,7 @@ async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
         await asyncio.gather(*commits)
         assert cut_at[4] - cut_at[0] == pytest.approx(4 * TAIL_INTERVAL_S, abs=0.5)
         assert cut_at[7] - cut_at[6] == pytest.approx(pause_s / DELAY_SHARE, rel=0.1)
+        assert "look for a slow broker" in cluster.state.tail_problem
 
 
 async def test_tails_stop_while_an_older_broker_runs(tmp_path, monkeypatch):
@@ -253,14 +340,7 @@ async def test_removing_the_setting_and_a_flush_leave_no_tail(tmp_path):
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await cluster.create("t")
         async with writing(cluster, "t"):
-            for broker_id in range(3):
-                await cluster.three.stop(broker_id)
-                await cluster.three.start(broker_id, tiering_tail_interval_ms="0")
-                await until(
-                    lambda: all(
-                        b.tiering.store.ownership.may_remove_objects for b in cluster.three.brokers.values()
-                    )
-                )
+            await restart_without_tails(cluster)
         assert (await request_flush(cluster.store, "test", "now")).is_complete
         await asyncio.sleep(1)
         assert not cluster.keys("/tails/")

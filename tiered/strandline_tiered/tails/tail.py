@@ -74,7 +74,7 @@ class StoredTail:
     topics: Mapping[UUID, PointTopic]
     """The topics that existed and were not deleted."""
     uncovered: Mapping[PartitionId, str]
-    """The partitions of opted-out, mirrored and deleted topics, each with the reason."""
+    """The partitions of opted-out and mirrored topics, and of some deleted ones, each with the reason."""
     ends: LogEnds
     """The ends of all other partitions, except those of internal topics."""
 

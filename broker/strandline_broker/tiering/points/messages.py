@@ -147,7 +147,7 @@ class Response(NamedTuple):
     digest: str = ""
     """After a tail's Release or Digest, the digest of the broker's view. It is empty if that view is frozen."""
     delay_ms: int = 0
-    """For a tail, how long the broker has delayed commits since it last reported that."""
+    """For a tail, how long its pause has delayed commits since the broker's last response."""
     ends_chain: bool = False
     """Whether `error` also rules out all further tails of the chain."""
     is_too_large: bool = False

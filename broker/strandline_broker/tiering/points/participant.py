@@ -152,7 +152,7 @@ class Participant:
         self._newest_prepared = PointName(0, 0)
         self._newest_point = self._newest_tail = PointName(0, 0)
         self._tail_snapshots = SnapshotCache()
-        # The part of `CommitPause.delaying_s` that writers of tails have been told about.
+        # The part of `CommitPause.delaying_s` that was reported, or that no tail caused.
         self._reported_delay_ms = 0
 
     async def serve(self, request: Request) -> Response:
@@ -160,9 +160,13 @@ class Participant:
         response = await self._serve(request)
         if request.name != self._newest_tail:
             return response
+        return response._replace(delay_ms=self._take_delay_ms())
+
+    def _take_delay_ms(self) -> int:
+        """Return how long commits were delayed since the last call."""
         total_ms = round(self._transactions.commit_pause.delaying_s * 1000)
         delay_ms, self._reported_delay_ms = total_ms - self._reported_delay_ms, total_ms
-        return response._replace(delay_ms=delay_ms)
+        return delay_ms
 
     async def _serve(self, request: Request) -> Response:
         if request.step is Step.DIGEST:
@@ -206,6 +210,7 @@ class Participant:
 
     def _begin_tail(self, prepare: Request) -> Part:
         self._newest_tail = prepare.name
+        self._take_delay_ms()  # The pauses of points do not count against tails.
         return TailPart(self._broker_id, self._tiering, self._clock, prepare, self._tail_snapshots)
 
     def end_attempts(self) -> None:

@@ -208,8 +208,12 @@ class PointWriter:
         uses_transactions = TRANSACTION_STATE in view.topics or (view.state and view.state.uses_transactions)
         if not uses_transactions and not self._tails.interval_ms:
             return 0
+        return self._default_interval_ms
+
+    @property
+    def _default_interval_ms(self) -> int:
         shortest_ms, longest_ms = DEFAULT_INTERVAL_RANGE_MS
-        return min(max(config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
+        return min(max(self._config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
 
     def request(self) -> None:
         """Begin an attempt as soon as possible."""
@@ -318,7 +322,7 @@ class PointWriter:
             if interval_ms:
                 await self._take_point(epoch, interval_ms)
             else:
-                await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
+                await self._turn_off(epoch)
         except _FlushWaitsError:
             return 0.0
         except BlockedDeletionError as error:
@@ -331,6 +335,11 @@ class PointWriter:
             )
             self._setbacks += 1
             self._problem = str(error)
+            if self._setbacks > MAX_SETBACKS and self._tails.is_flowing and not self._is_flush_waiting:
+                # Tails cover the partition, so the cause may last. Each attempt uploads the other partitions.
+                with contextlib.suppress(*_FAILURES):  # The next setback repeats this.
+                    await self._annotate(epoch, problem=str(error)[:MAX_PROBLEM_LENGTH])
+                return began + interval_s * PERIOD_SHARE - self._clock.monotonic()
             return min(longest_retry_s, FLUSH_RETRY_S) if self._is_flush_waiting else longest_retry_s
         except _FAILURES as error:
             with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
@@ -424,7 +433,7 @@ class PointWriter:
         # A smaller point would end the chain of tails, which covers all partitions.
         lifetime_left_ms = previous.expires_at_ms - self._clock.now_ms()
         expires_soon = lifetime_left_ms < (previous.expires_at_ms - previous.taken_at_ms) / LIFETIME_INTERVALS
-        return self._tails.is_flowing and not expires_soon and not self._is_flush_waiting
+        return self._tails.may_replace_point and not expires_soon and not self._is_flush_waiting
 
     async def _announce(
         self, point: Point, interval_ms: int, uncovered_count: int, uncovered: Sequence[str]
@@ -442,6 +451,14 @@ class PointWriter:
         self._note_repair()
         if uncovered_count:
             logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
+
+    async def _turn_off(self, epoch: int) -> None:
+        """Withdraw the point. If tails continue it, first take a last point, which uploads the records that they have."""
+        can_take_point = self._view.format_version >= FORMAT_6 and self._failures < REPORT_AFTER_FAILURES
+        if can_take_point and (await self._load_previous(epoch)).ends is not None:
+            await self._take_point(epoch, self._default_interval_ms)
+        else:
+            await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
 
     async def _withdraw(self, epoch: int, reason: str, **changes: Any) -> None:
         """Store a point that covers nothing, and then turn protection off.

@@ -6,6 +6,7 @@ The steps are those of a restore point. But a tail covers every partition that i
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ from strandline_tiered.tails.tail import BatchesRef, StoredTail, TailHead
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from uuid import UUID
 
     from strandline_broker.tiering.points.messages import Links
     from strandline_broker.tiering.tails.leaders import LeaderDigests
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
     from strandline_tiered.formats.restore_point import PartitionId
 
 DELETED = "deleted"
-"""The reason for leaving out a topic that is deleted, but not purged."""
+"""The reason for leaving out a hidden topic. Tails cover one as long as they can, because it can be undeleted."""
 DIGEST_TIMEOUT_S = 1.0
 
 
@@ -50,15 +52,23 @@ class TailAttempt(BaseAttempt):
         chain: LiveChain,
         *,
         digests: LeaderDigests,
+        covers_hidden: bool,
         on_uploading: Callable[[], None],
     ) -> None:
-        """`on_uploading` is called about once a second while brokers upload. It may raise AttemptError."""
+        """Without `covers_hidden`, all hidden topics are left out, so that none can fail the attempt.
+
+        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError.
+        """
         super().__init__(name, links, view, chain.start.topics)
         # The chain may move to a newer point during the attempt, so these are read once.
         self._start = chain.start
         self._left_out = {**chain.point.uncovered, **chain.start.uncovered}
         self._max_bytes = chain.room_bytes
+        self._names = {part.topic_id: part.topic_name for part in self._slices.values()}
+        self._names |= {topic_id: topic.name for topic_id, topic in self.topics.items()}
         self._hidden_ids = frozenset(view.hidden_topics)
+        left_out_ids = {topic_id for topic_id, _ in self._left_out}
+        self._omitted_hidden_ids = self._hidden_ids & left_out_ids if covers_hidden else self._hidden_ids
         self._purged_ids = view.purged_ids
         self._digests = digests
         self._on_uploading = on_uploading
@@ -71,12 +81,20 @@ class TailAttempt(BaseAttempt):
         """The longest time for which any broker has delayed commits."""
         return max(self._delays_ms.values(), default=0) / 1000
 
+    @property
+    def has_stored_objects(self) -> bool:
+        """Whether a broker has stored its whole part, which is wasted if the attempt fails."""
+        return bool(self._object_sizes)
+
     def _exclusion_of(self, part: PartitionSet) -> str:
-        if part.topic_id in self._hidden_ids:
+        if part.topic_id in self._omitted_hidden_ids:
             return DELETED
-        if part.topic_id not in self.topics:
+        if not self._is_known(part.topic_id):
             return JUST_CREATED  # Its first slice is still missing, so it has no records.
         return super()._exclusion_of(part)
+
+    def _is_known(self, topic_id: UUID) -> bool:
+        return topic_id in self.topics or topic_id in self._hidden_ids
 
     def _prepare_request(self, assigned: Mapping[PartitionId, int]) -> Request:
         self._check_no_partition_returns(assigned)
@@ -90,19 +108,21 @@ class TailAttempt(BaseAttempt):
             if key in assigned:
                 topic_id, _ = key
                 raise ChainEndedError(
-                    f"the topic {self.topics[topic_id].name} was left out of the restore point or a tail ({reason})"
+                    f"the topic {self._names[topic_id]} was left out of the restore point or a tail ({reason})"
                 )
 
     def _check_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
         for (topic_id, index), reason in reasons.items():
-            if topic_id in self.topics and reason not in (OPTED_OUT, FOLLOWING):
-                raise AttemptError(f"{self.topics[topic_id].name}-{index}: {reason}")
+            if self._is_known(topic_id) and reason not in (OPTED_OUT, FOLLOWING, DELETED):
+                raise AttemptError(f"{self._names.get(topic_id, 'a new topic')}, partition {index}: {reason}")
 
     def _check_responses(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():
             self._delays_ms[broker_id] += response.delay_ms
             if response.digest:
                 self._released_digests[broker_id] = response.digest
+            if response.object_sizes:
+                self._object_sizes[broker_id] = response.object_sizes
         for response in responses.values():
             if response.is_too_large:
                 raise ChainTooLargeError(TOO_LARGE)
@@ -133,7 +153,8 @@ class TailAttempt(BaseAttempt):
 
     def _on_collected(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():
-            self._object_sizes[broker_id] = response.object_sizes
+            if response.blocks_deletion:
+                raise AttemptError(f"it blocks a DeleteRecords request on broker {broker_id}")
         if any(response.is_pending for response in responses.values()):
             self._on_uploading()
 
@@ -152,5 +173,6 @@ class TailAttempt(BaseAttempt):
 
     def _lacks_purged_topic(self) -> bool:
         """Return whether a topic that the previous tail knew has been purged."""
-        known_ids = self._start.topics.keys() | {topic_id for topic_id, _ in self._start.uncovered}
-        return not self._purged_ids.isdisjoint(known_ids)
+        start = self._start
+        known_ids = (topic_id for topic_id, _ in itertools.chain(start.ends, start.uncovered))
+        return bool(self._purged_ids) and not self._purged_ids.isdisjoint(known_ids)

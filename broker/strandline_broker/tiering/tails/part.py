@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline_broker.seams.waiting import Pacer
 from strandline_broker.tiering.offset_snapshots import Capture
+from strandline_broker.tiering.points.cuts import MAX_BLOCKED_DELETION_S
 from strandline_broker.tiering.points.frozen import LEADER_CHANGED, FrozenPartitions, end_at, log_start_of
 from strandline_broker.tiering.points.messages import AttemptError, ChainTooLargeError, Request, Response
 from strandline_broker.tiering.tails.pieces import PieceReader, check_continuation
@@ -81,6 +82,8 @@ class TailPartitions(FrozenPartitions):
         self._clock = clock
         self._previous_ends = previous_ends
         self._pacer = Pacer(_WORK_PER_STEP)
+        # For each frozen partition that delays a DeleteRecords request, when that was first noticed.
+        self._deletions_since: dict[PartitionId, float] = {}
 
     async def wait_until_committed(self) -> None:
         """Wait until every high watermark has reached its cut. Raises AttemptError."""
@@ -115,6 +118,15 @@ class TailPartitions(FrozenPartitions):
                 # A tail that catches up can take long, and DeleteRecords requests wait for the end of the freeze.
                 waiting = deque(sorted(waiting, key=self._has_waiting_deletion, reverse=True))
                 reordered_at = self._clock.monotonic()
+
+    def blocks_deletion(self) -> bool:
+        """Note the waiting DeleteRecords requests, and return whether one has waited for `MAX_BLOCKED_DELETION_S`."""
+        now = self._clock.monotonic()
+        self._deletions_since = {
+            key: self._deletions_since.get(key, now)
+            for key in filter(self._has_waiting_deletion, self._frozen)
+        }
+        return any(now > since + MAX_BLOCKED_DELETION_S for since in self._deletions_since.values())
 
     def _has_waiting_deletion(self, key: PartitionId) -> bool:
         return self._frozen[key].partition.has_waiting_deletion()
@@ -176,8 +188,8 @@ class TailPart:
                 self._captures[key] = capture, _Snapshot(slot, slot.epoch, slot.machine.offset_changes, ())
 
     def blocks_deletion(self) -> bool:
-        """Return False, because a tail waits for no transaction."""
-        return False
+        """See `participant.Part`."""
+        return self.partitions.blocks_deletion()
 
     async def store(self) -> Response:
         """Store the `.batches` objects, and return the new ends."""

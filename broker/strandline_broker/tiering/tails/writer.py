@@ -51,6 +51,11 @@ logger = logging.getLogger(__name__)
 
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 4.0
+WASTEFUL_RETRY_SHARE = 0.2
+"""If a failed attempt has uploaded its records, the next one waits for this share of the time since the last tail.
+
+Each attempt uploads the whole backlog again, so this keeps the wasted bytes proportional to the backlog.
+"""
 REPORT_AFTER_S = 20.0
 """Failures are announced once they have lasted this long. A restart or a failover is over sooner."""
 STALE_INTERVALS = 3
@@ -62,6 +67,7 @@ DELAY_SHARE = 0.01
 DELAY_ALLOWANCE_S = 2.0
 """Such pauses may exceed their share by this much, so that a few slow ones postpone no tail."""
 _NO_USABLE_POINT = "they wait for a restore point that covers all partitions"
+_THROTTLED = "each one delays commits for long, so the next one waits; look for a slow broker"
 
 
 class TailState(NamedTuple):
@@ -103,6 +109,10 @@ class _Term:
     failure: str = ""
     """Why the last turn has failed, or an empty string if no turn has failed since the last tail."""
     failing_since: float = 0.0
+    is_throttled: bool = False
+    """Whether the delays of commits postpone the next tail by more than `REPORT_AFTER_S`."""
+    has_wasted_upload: bool = False
+    """Whether the last attempt stored objects that belong to no tail."""
 
 
 class TailWriter:
@@ -186,8 +196,8 @@ class TailWriter:
         failure = term.failure if self._has_lasting_failure(term) else ""
         if not term.is_loaded and not failure:
             return None
-        problem = (term.end_reason or failure)[:MAX_PROBLEM_LENGTH]
-        return TailState(self.interval_ms, term.tail_at_ms, problem, term.is_too_large)
+        problem = term.end_reason or failure or (_THROTTLED if term.is_throttled else "")
+        return TailState(self.interval_ms, term.tail_at_ms, problem[:MAX_PROBLEM_LENGTH], term.is_too_large)
 
     def report(self) -> TailReport | None:
         """Return the metrics, or None unless this broker is the writer and tails are on."""
@@ -277,6 +287,7 @@ class TailWriter:
     async def _take_turn(self, term: _Term) -> float:
         """Load the chain or add a tail to it, and return the time until the next turn."""
         began, chain = self._clock.monotonic(), term.chain
+        point = chain.point if chain is not None else None
         try:
             if not term.is_loaded:
                 await self._load(term)
@@ -286,19 +297,25 @@ class TailWriter:
                 self._backoff.reset()
             pause_s = began + self.interval_ms / 1000 - self._clock.monotonic()
         except ChainEndedError as error:
-            self._note_chain_end(term, chain, error)
+            self._note_chain_end(term, point, error)
             pause_s = FIRST_RETRY_S
         except (AttemptError, ObjectStoreError) as error:
             self._links.close()  # A connection may still owe a response.
             self._note_failure(term, str(error), began)
             pause_s = self._backoff.next_s()
-        delays_allowed_at = self._delays_within_share_at - DELAY_ALLOWANCE_S / DELAY_SHARE
-        return max(pause_s, delays_allowed_at - self._clock.monotonic())
+            if chain is not None and term.has_wasted_upload:
+                pause_s = max(pause_s, WASTEFUL_RETRY_SHARE * (began - chain.advanced_at))
+        wait_for_delays_s = (
+            self._delays_within_share_at - DELAY_ALLOWANCE_S / DELAY_SHARE - self._clock.monotonic()
+        )
+        term.is_throttled = wait_for_delays_s > max(pause_s, 0.0) + REPORT_AFTER_S
+        return max(pause_s, wait_for_delays_s)
 
-    def _note_chain_end(self, term: _Term, chain: LiveChain | None, error: ChainEndedError) -> None:
+    def _note_chain_end(self, term: _Term, point: Point | None, error: ChainEndedError) -> None:
+        """End the chain of `point`. If a newer point has arrived meanwhile, the next turn decides again."""
         self._links.close()
-        if term.chain is not chain:
-            return  # A point has replaced or ended that chain meanwhile.
+        if term.chain is None or term.chain.point is not point:
+            return
         self._end_chain(term, str(error))
         if isinstance(error, ChainTooLargeError):
             term.is_too_large = True
@@ -350,6 +367,7 @@ class TailWriter:
 
     async def _extend(self, term: _Term, chain: LiveChain) -> None:
         """Add a tail to the chain. Raises AttemptError, ObjectStoreError."""
+        term.has_wasted_upload = False
         if self._is_stale(chain):
             raise ChainEndedError(term.failure or "the last tail is too old")
         async with self._order.turn_to_cut(term.epoch) as name:
@@ -357,16 +375,26 @@ class TailWriter:
             taken_at, taken_at_ms = self._clock.monotonic(), self._clock.now_ms()
             check = partial(self._check_chain, term, chain)
             attempt = TailAttempt(
-                name, self._links, self._view, chain, digests=self._digests, on_uploading=check
+                name,
+                self._links,
+                self._view,
+                chain,
+                digests=self._digests,
+                covers_hidden=not self._has_lasting_failure(term),
+                on_uploading=check,
             )
             try:
                 await attempt.cut()
             finally:
                 self._note_delay(attempt.delay_s)
-        await attempt.collect()
+        try:
+            await attempt.collect()
+        finally:
+            term.has_wasted_upload = attempt.has_stored_objects  # until the `.tail` object is stored
         tail = attempt.result(taken_at_ms)
         self._check_chain(term, chain, tail.head.size)
         await put_verified(self._tiering.store, name.tail_key(self._tiering.cluster_id), (encode_tail(tail),))
+        term.has_wasted_upload = False
         if term.chain is chain:
             chain.add(tail, taken_at)
             term.tail_at_ms, term.failure = taken_at_ms, ""
