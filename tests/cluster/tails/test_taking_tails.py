@@ -20,7 +20,7 @@ from tests.harness.txn.cluster import create, delete, leader_of, undelete
 from tests.virtual.faulty_store import Kind
 
 from strandline_broker.server import registration
-from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.points.messages import ChainEndedError, Step
 from strandline_broker.tiering.tails import live_chain, part
 from strandline_broker.tiering.tails.writer import DELAY_SHARE
 from strandline_broker.wire.batch import iter_batches
@@ -366,3 +366,18 @@ async def test_points_keep_their_interval_without_a_span_and_delete_the_lower_ta
         await asyncio.sleep(1)
         assert cluster.state.taken_at_ms - former_ms <= cluster.state.interval_ms == POINT_INTERVAL_S * 1000
         assert not former_keys & cluster.keys("/tails/")
+
+
+async def test_an_attempt_that_a_point_has_overtaken_does_not_end_the_new_chain(tmp_path, monkeypatch):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        store = part.TailPart.store
+
+        async def fail_after_a_point(_):
+            monkeypatch.setattr(part.TailPart, "store", store)
+            await cluster.take_point()
+            raise ChainEndedError("the old chain cannot continue")
+
+        monkeypatch.setattr(part.TailPart, "store", fail_after_a_point)
+        await next_point(cluster)
+        await asyncio.sleep(3 * FRESH_S)
+        assert await restorable_age_s(cluster) < FRESH_S
