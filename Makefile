@@ -292,6 +292,10 @@ simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=fir
 	$(TURN) $(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
 
 # The models pass stand-ins to the rules of the product, which compiled modules reject. So COMPILED=1 has no effect.
+.PHONY: lost-time
+lost-time: $(STAMP) ## 50 disasters on virtual time, each of which may lose 15 s with tails
+	$(TURN) $(BIN)/python -m tests.simulation.lost_time $(OPTIONS)
+
 .PHONY: model
 model: $(TOOLS) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
 	$(TURN) $(VENV)/bin/python -m tests.model.run
