@@ -6,6 +6,10 @@ at a time. One of them is rolled back. A version that supports merged objects mu
 brokers have written, and an older version must reject the volume. That broker is upgraded again. Finally the cluster is
 lost and restored from its bucket. The run exits with 1 if a key has a wrong value.
 
+Upgraded brokers have tails turned on. They must store none while an earlier version runs. From a copy of the bucket with
+tails, this version must restore the last tail, and a version of format 9 the point. Before the cluster is lost, it takes
+the way back. The setting is removed, a flush must empty `tails/`, and all brokers return to a version of format 9.
+
 With `--slow-volumes`, which needs root, the brokers must use their journals once all of them support it, and not before.
 
 In a compiled installation, broker 1 is upgraded to the working tree's source instead, so that both forms share the cluster.
@@ -14,6 +18,7 @@ In a compiled installation, broker 1 is upgraded to the working tree's source in
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import random
 import re
@@ -40,15 +45,17 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.crash import upgrade_tails
 from tests.crash.journal_downgrade_run import digests
 from tests.crash.journal_rig import VOLUME_BYTES, journal_syncs, rings
 from tests.crash.nemesis_cluster import NemesisCluster
 from tests.real import slow_volume
 from tests.real.dev_cluster import DevCluster
-from tests.real.earlier import checkout
+from tests.real.earlier import checkout, running_from
 
 from strandline_broker.compiled.form import FORM
-from strandline_cluster.formats import FORMAT_5, FORMAT_9, FORMAT_VERSION
+from strandline_cluster.formats import FORMAT_5, FORMAT_9, FORMAT_10, FORMAT_VERSION
+from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_tiered.formats.keys import parse_key
 from strandline_tiered.formats.manifest import Manifest
 from strandline_tiered.formats.manifest_format import decode_manifest
@@ -73,11 +80,17 @@ SETTINGS = (
     "offsets.topic.num.partitions=1",
     "transaction.state.log.num.partitions=1",
 )
-# Each Python process reads the file once, so a running broker keeps its version.
-SITE_CUSTOMIZE = """
-import pathlib, sys
-tree = (pathlib.Path(__file__).parent / "tree").read_text()
-sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "cli", "cluster", "operator", "tiered") if tree]
+BUCKET_WITH_TAILS = "bucket-with-tails"
+TAILS_MARKER = "tails-are-on"
+# Each Python process reads the files once, so a running broker keeps its version and its setting. An earlier version would
+# reject the setting.
+SITE_CUSTOMIZE = f"""
+import os, pathlib, sys
+work = pathlib.Path(__file__).parent
+tree = (work / "tree").read_text()
+sys.path[:0] = [f"{{tree}}/{{name}}" for name in ("broker", "cli", "cluster", "operator", "tiered") if tree]
+if tree in ("", {WORKING_TREE!r}) and (work / {TAILS_MARKER!r}).exists():
+    os.environ["STRANDLINE_TIERING_TAIL_INTERVAL_MS"] = "{1000 * upgrade_tails.INTERVAL_S}"
 """
 Values = dict[tuple[str, bytes], bytes]
 
@@ -179,14 +192,23 @@ def wait_for(what: str, condition: Callable[[], bool]) -> None:
 
 
 def replace_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: str) -> None:
-    """Restart a broker gracefully from another source tree; "" is this installation."""
+    """Restart a broker from another source tree, and let it serve for a while."""
+    restart_broker(cluster, broker, selector, tree)
+    time.sleep(2)
+
+
+def restart_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: str) -> None:
+    """Restart a broker gracefully from a source tree; "" is this installation."""
     selector.write_text(tree)
     old_pid = cluster.send(broker, signal.SIGTERM)
     wait_for(f"broker {broker} restarts", lambda: cluster.any_pid(broker) not in (None, old_pid))
     cluster.wait_for_broker(broker, other_than=old_pid)
     problems = cluster.wait_until_well(TIMEOUT_S)
     assert not problems, problems
-    time.sleep(2)
+
+
+def upgraded_tree(broker: int) -> str:
+    return WORKING_TREE if broker == UNCOMPILED_BROKER else ""
 
 
 def format_versions(cluster: NemesisCluster) -> set[int]:
@@ -244,16 +266,56 @@ def abandon_upgrade(cluster: NemesisCluster, selector: Path, old: str) -> str:
     return f"upgraded brokers 0 and 1, and rolled both back to format {old_format}"
 
 
-def lead_after_downgrade(cluster: NemesisCluster, selector: Path, old: str, old_format: int) -> str:
-    """Roll broker 0 back, let it lead, and upgrade it again. Return a line of the report."""
+def flush(cluster: NemesisCluster) -> None:
+    """Upload everything, and take a restore point."""
+    with patch.dict(os.environ, PYTHONPATH=""):
+        strandline("tier", "flush", "--data-dir", cluster.data_dir)
+
+
+def check_tails_wait(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> str:
+    """Let an upgraded broker take a point while broker 2 has the earlier version. Return a line of the report."""
+    if cluster.state().led_by(frozenset({2}), CONSUMER_OFFSETS):
+        restart_broker(cluster, 2, selector, old)
+    flush(cluster)
+    time.sleep(3 * upgrade_tails.INTERVAL_S)
+    assert cluster.state().led_by(frozenset({0, 1}), CONSUMER_OFFSETS), "the earlier version takes the points"
+    assert not upgrade_tails.objects(bucket), "tails began beside an earlier version"
+    return "no tail followed the point of an upgraded broker while broker 2 had the earlier version"
+
+
+def wait_for_tails(bucket: Path) -> None:
+    """Wait for three more tails."""
+    former = upgrade_tails.objects(bucket, ".tail")
+    wait_for("tails follow the point", lambda: len(upgrade_tails.objects(bucket, ".tail") - former) >= 3)
+
+
+def save_bucket_with_tails(cluster: NemesisCluster, bucket: Path, target: Path) -> None:
+    """Copy the bucket. The copy is repeated if a periodic point has just replaced the chain."""
+
+    def has_copied_chain() -> bool:
+        shutil.rmtree(target, ignore_errors=True)
+        upgrade_tails.copy_bucket(cluster, bucket, target)
+        backup = upgrade_tails.load_backup(target)
+        return backup is not None and backup.tail.head.taken_at_ms > backup.point.taken_at_ms + 2000
+
+    wait_for("a copy of the bucket has a chain", has_copied_chain)
+
+
+def lead_after_downgrade(
+    cluster: NemesisCluster, bucket: Path, selector: Path, old: str, old_format: int
+) -> str:
+    """Roll broker 0 back without a flush, let it lead, and upgrade it again. Return a line of the report."""
     replace_broker(cluster, 0, selector, old)
     assert cluster.state().leases[0].format_version == old_format
+    tails = upgrade_tails.objects(bucket, ".tail")
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
     admin.elect_leaders(ElectionType.PREFERRED).result(TIMEOUT_S)
     wait_for("the earlier version leads", lambda: bool(cluster.state().led_by(frozenset({0}), PLAIN)))
     time.sleep(4)
+    later_tails = upgrade_tails.objects(bucket, ".tail") - tails
+    assert old_format >= FORMAT_10 or not later_tails, "tails continued beside an earlier version"
     replace_broker(cluster, 0, selector, "")
-    return "rolled back broker 0, which served as a leader"
+    return f"rolled back broker 0, which served as a leader beside {len(tails)} remaining tails"
 
 
 def attempt_unsafe_downgrade(cluster: NemesisCluster, selector: Path, old: str) -> str:
@@ -287,7 +349,10 @@ def upgrade(
     yield abandon_upgrade(cluster, selector, old)
     for broker in range(3):
         assert uploads_compacted_topics or not manifests(bucket), "uploads began beside an earlier version"
-        replace_broker(cluster, broker, selector, WORKING_TREE if broker == UNCOMPILED_BROKER else "")
+        if broker == 2 and old_format == FORMAT_9:
+            yield check_tails_wait(cluster, bucket, selector, old)
+        assert old_format >= FORMAT_10 or not upgrade_tails.objects(bucket), "tails began too early"
+        replace_broker(cluster, broker, selector, upgraded_tree(broker))
         yield f"upgraded broker {broker}; the brokers announce formats {sorted(format_versions(cluster))}"
     assert format_versions(cluster) == {FORMAT_VERSION}
     yield check_forms(cluster)
@@ -296,12 +361,48 @@ def upgrade(
     if has_slow_volumes:
         wait_for("all brokers use their journals", lambda: all_use_journal(cluster))
         yield "all brokers use their journals"
+    wait_for_tails(bucket)
+    save_bucket_with_tails(cluster, bucket, bucket.with_name(BUCKET_WITH_TAILS))
+    yield "tails follow the point"
     if old_format >= FORMAT_9:
-        yield lead_after_downgrade(cluster, selector, old, old_format)
+        yield lead_after_downgrade(cluster, bucket, selector, old, old_format)
     else:
         yield attempt_unsafe_downgrade(cluster, selector, old)
-    yield "upgraded broker 0 again"
+    flush(cluster)  # The rollback has ended the chain, and the next periodic point may be a minute away.
+    wait_for_tails(bucket)
+    yield "upgraded broker 0 again, and tails have resumed"
+    yield turn_tails_off(cluster, bucket, selector)
     yield check_forms(cluster)
+
+
+def turn_tails_off(cluster: NemesisCluster, bucket: Path, selector: Path) -> str:
+    """Remove the setting with a rolling restart, and flush. Return a line of the report."""
+    selector.with_name(TAILS_MARKER).unlink()
+    for broker in range(3):
+        restart_broker(cluster, broker, selector, upgraded_tree(broker))
+    remaining = len(upgrade_tails.objects(bucket))
+    flush(cluster)
+    wait_for("the flush empties tails/", lambda: not upgrade_tails.objects(bucket))
+    return f"removed the setting, and a flush deleted the last {remaining} objects of tails"
+
+
+def restore_with_tails(work: Path, tree: str, name: str, *, reads_tails: bool) -> str:
+    """Verify and restore a copy of the bucket with tails, with the version in `tree`. Return a line of the report."""
+    bucket, data = work / f"bucket-{name}", work / f"data-{name}"
+    shutil.copytree(work / BUCKET_WITH_TAILS, bucket)
+    source, point, tail = upgrade_tails.load_backup(bucket)
+    point_ends, tail_ends = (upgrade_tails.expected_ends(cut, PLAIN) for cut in (point, tail))
+    assert point_ends != tail_ends, "the tails have no records"
+    with running_from(Path(tree) if tree else None):
+        strandline("tier", "verify", "--bucket", bucket, "--deep")
+        options = ("--from", source, "--recovery-target", "point", "--brokers", 1, "--json")
+        report = json.loads(strandline("tier", "restore", "--bucket", bucket, "--data-dir", data, *options))
+        with DevCluster(data, options=("--bucket", str(bucket))) as restored:
+            _, ends = consume(restored.bootstrap)
+    expected = (tail.head.taken_at_ms, tail_ends) if reads_tails else (point.taken_at_ms, point_ends)
+    line = f"the {name} version verified the bucket with tails, and restored its {'tail' if reads_tails else 'point'}"
+    differences = "; ".join(upgrade_tails.compare_restore(report, ends, *expected))
+    return f"FINDING {line}, but {differences}" if differences else f"{line} of {report['point']['time']}"
 
 
 def strandline(*arguments: object) -> str:
@@ -314,6 +415,7 @@ def run(work: Path, old: str, *, has_slow_volumes: bool) -> Iterator[str]:
     bucket, selector = work / "bucket", work / "tree"
     (work / "sitecustomize.py").write_text(SITE_CUSTOMIZE)
     selector.write_text(old)
+    (work / TAILS_MARKER).touch()
     options = ("--bucket", str(bucket), *(word for one in SETTINGS for word in ("--config", one)))
     with (
         slow_volumes(work / "old") if has_slow_volumes else nullcontext(),
@@ -324,6 +426,7 @@ def run(work: Path, old: str, *, has_slow_volumes: bool) -> Iterator[str]:
         topics = [NewTopic(name, PARTITIONS, 3, config=CONFIG) for name in (PLAIN, TRANSACTIONAL)]
         for created in admin.create_topics(topics).values():
             created.result(TIMEOUT_S)
+        (old_format,) = format_versions(cluster)
         load = Load(cluster.bootstrap)
         load.start()
         for stage in upgrade(cluster, bucket, selector, old, has_slow_volumes=has_slow_volumes):
@@ -334,6 +437,10 @@ def run(work: Path, old: str, *, has_slow_volumes: bool) -> Iterator[str]:
         time.sleep(1)  # for the markers of the last transaction
         values, ends = consume(cluster.bootstrap)
         yield verdict("after the upgrade", values, load.values)
+        if old_format >= FORMAT_9:
+            for broker in range(3):
+                restart_broker(cluster, broker, selector, old)
+            yield verdict("after the way back", consume(cluster.bootstrap)[0], load.values)
         wait_for(
             "the bucket has all records",
             lambda: {k: m.end_offset for k, m in manifests(bucket).items()} == ends,
@@ -351,6 +458,9 @@ def run(work: Path, old: str, *, has_slow_volumes: bool) -> Iterator[str]:
     yield verdict("after the restore", values, load.values)
     if restored_ends != ends:
         yield f"FINDING the partitions end at {restored_ends} instead of {ends}"
+    yield restore_with_tails(work, "", "new", reads_tails=True)
+    if old_format >= FORMAT_9:
+        yield restore_with_tails(work, old, "earlier", reads_tails=old_format >= FORMAT_10)
 
 
 def verdict(when: str, found: Values, expected: Values) -> str:
