@@ -47,6 +47,10 @@ async def becomes_fresh(cluster):
     await eventually(lambda: restorable_age_s(cluster), lambda age_s: age_s < 0.5)
 
 
+def other_than_writer(cluster):
+    return next(number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer)
+
+
 async def restart_without_tails(cluster):
     three = cluster.three
     for broker_id in range(3):
@@ -101,9 +105,7 @@ async def test_tails_cost_one_read_and_one_write_of_the_cluster_state_a_minute_a
 async def test_a_broker_that_leads_nothing_causes_no_list(tmp_path):
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await cluster.create("t")
-        other = next(
-            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
-        )
+        other = other_than_writer(cluster)
         await cluster.three.stop(other)
         await cluster.three.start(other)
         await asyncio.sleep(10)
@@ -210,9 +212,7 @@ async def test_an_offline_deleted_topic_is_left_out_and_its_undelete_waits_for_a
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await create(cluster.three, "t", partitions=3, replicas=1)
         await delete(cluster.three, "t")
-        other = next(
-            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
-        )
+        other = other_than_writer(cluster)
         await cluster.three.crash(other)
         await asyncio.sleep(FRESH_S)
         await becomes_fresh(cluster)
@@ -238,6 +238,18 @@ async def test_a_long_transaction_keeps_the_tails_and_says_why_no_point_follows(
         await producer.end()
         await next_point(cluster)
         assert (cluster.state.problem, cluster.state.uncovered_count) == ("", 0)
+
+
+async def test_an_offline_partition_returns_the_others_to_the_interval_of_points(tmp_path):
+    async with with_tails(tmp_path) as cluster:
+        await cluster.create("t", partitions=3, replicas=1)
+        await cluster.take_point()
+        await asyncio.sleep(POINT_INTERVAL_S / 2)
+        await cluster.three.crash(other_than_writer(cluster))
+        for _ in range(2 * POINT_INTERVAL_S):
+            assert await restorable_age_s(cluster) < 1.3 * POINT_INTERVAL_S
+            await asyncio.sleep(1)
+        assert cluster.state.uncovered_count == 1
 
 
 async def test_a_slow_tail_gives_way_to_delete_records(tmp_path, monkeypatch):
@@ -320,9 +332,7 @@ async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
 
 async def test_tails_stop_while_an_older_broker_runs(tmp_path, monkeypatch):
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
-        other = next(
-            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
-        )
+        other = other_than_writer(cluster)
         await cluster.three.stop(other)
         with monkeypatch.context() as patch:
             patch.setattr(registration, "FORMAT_VERSION", 9)

@@ -155,6 +155,8 @@ class PointWriter:
         """Ends the pause before the next turn. `request` sets it, and `run` clears it when a turn begins."""
         # Whether a turn has begun since the last point. Tails do not postpone the repetition of such a turn.
         self._is_point_due = False
+        # The monotonic time until which tails postpone the retry after a lasting setback.
+        self._held_back_until = 0.0
         # The sequence of the last stored point.
         self._stored_sequence = 0
         # The last flush that requested a point, and the sequence of the first attempt after that request.
@@ -302,6 +304,8 @@ class PointWriter:
 
     def _is_postponed(self) -> bool:
         """Whether tails replace the point that would otherwise be due."""
+        if self._clock.monotonic() < self._held_back_until:
+            return self._tails.may_replace_point
         points, long_interval_ms = points_of(self._view.state), self._long_interval_ms
         is_span_announced = self.interval_ms < long_interval_ms == points.interval_ms
         if not is_span_announced or not points.taken_at_ms or self._is_point_due:
@@ -313,7 +317,7 @@ class PointWriter:
         """Take or withdraw a point, and return the time until the next turn."""
         began, interval_ms = self._clock.monotonic(), self.interval_ms
         self._turn_interval_ms = interval_ms
-        self._is_point_due = True
+        self._is_point_due, self._held_back_until = True, 0.0
         interval_s = interval_ms / 1000
         longest_retry_s = LONGEST_RETRY_S
         if interval_ms:
@@ -336,10 +340,7 @@ class PointWriter:
             self._setbacks += 1
             self._problem = str(error)
             if self._setbacks > MAX_SETBACKS and self._tails.is_flowing and not self._is_flush_waiting:
-                # Tails cover the partition, so the cause may last. Each attempt uploads the other partitions.
-                with contextlib.suppress(*_FAILURES):  # The next setback repeats this.
-                    await self._annotate(epoch, problem=str(error)[:MAX_PROBLEM_LENGTH])
-                return began + interval_s * PERIOD_SHARE - self._clock.monotonic()
+                await self._hold_back(epoch, began + interval_s * PERIOD_SHARE)
             return min(longest_retry_s, FLUSH_RETRY_S) if self._is_flush_waiting else longest_retry_s
         except _FAILURES as error:
             with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
@@ -351,6 +352,12 @@ class PointWriter:
         self._backoff.reset()
         period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
         return began + period_s - self._clock.monotonic()
+
+    async def _hold_back(self, epoch: int, until: float) -> None:
+        """Publish a lasting setback, and let tails postpone the retry, which would upload all other partitions again."""
+        self._held_back_until = until
+        with contextlib.suppress(*_FAILURES):  # The next setback repeats this.
+            await self._annotate(epoch, problem=self._problem[:MAX_PROBLEM_LENGTH])
 
     async def _report_failure(self, epoch: int, problem: str) -> None:
         """Publish a failure that has repeated, and withdraw a point that is too old, so that deletions resume."""
