@@ -65,11 +65,11 @@ def drill(source, tmp_path):
     return run
 
 
-@pytest.mark.parametrize(("options", "offsets"), [((), 1), (("--recovery-target", "newest"), 0)])
-def test_the_drill_compares_the_records_and_offsets_of_the_tails(source, drill, options, offsets):
+@pytest.mark.parametrize("options", [(), ("--recovery-target", "newest")])
+def test_the_drill_compares_the_records_and_offsets_of_the_tails(source, drill, options):
     report = drill(*options)
     assert (report["passed"], report["problems"]) == (True, [])
-    assert (report["checked"]["records"], report["checked"]["offsets"]) == (13, offsets)
+    assert (report["checked"]["records"], report["checked"]["offsets"]) == (13, 1)
     assert report["loss"] == {
         "basis": "Tail",
         "since": format_time(source.now_ms),

@@ -37,7 +37,13 @@ from strandline_cli.drill.promise import (
 )
 from strandline_cli.drill.report import DrillReport, Phase
 from strandline_cli.drill.tail_digest import TailSpan, digest_tails
-from strandline_cli.drill.tail_promise import TailEnd, promised_with_tails, read_chain, read_last_ends
+from strandline_cli.drill.tail_promise import (
+    TailEnd,
+    promised_with_tails,
+    read_chain,
+    read_last_ends,
+    read_later_offsets,
+)
 from strandline_cli.errors import CommandError
 from strandline_cli.export.bucket_topics import choose_cluster
 from strandline_cli.kafka.connections import open_connections
@@ -166,9 +172,11 @@ class Drill:
             with _noticing_changes():
                 at_point = await _read_point(copy, topics)
                 tail_ends = await _read_tail_ends(copy, topics, at_point)
+                tail_offsets = await _read_tail_offsets(copy, topics)
 
         def current_promise() -> Promise:
-            return promise_of(copy.source, topics, at_point | _uncovered_partitions(copy, topics, tail_ends))
+            uncovered = _uncovered_partitions(copy, topics, tail_ends)
+            return promise_of(copy.source, topics, at_point | uncovered | tail_offsets)
 
         is_retry = bool(self._digests)
         # A running source deletes its tails at the next point, which may come long before the end of the copy.
@@ -388,6 +396,17 @@ async def _read_tail_ends(
         return {}
     ends = await read_last_ends(copy.source, _readable_tails(copy), topics, at_point)
     return {keys: end for keys, end in ends.items() if not copy.state.is_at_point(keys)}
+
+
+async def _read_tail_offsets(
+    copy: Copy, topics: Sequence[FoundTopic]
+) -> dict[PartitionKeys, PromisedPartition]:
+    """Return the highest tail's snapshots for the internal partitions that no point fixes, if they are the newest."""
+    point, heads = copy.state.point, _readable_tails(copy)
+    if not heads or (point is not None and not point.uncovered):
+        return {}
+    later = await read_later_offsets(copy.source, heads[-1], topics)
+    return {keys: partition for keys, partition in later.items() if not copy.state.is_at_point(keys)}
 
 
 def _uncovered_partitions(

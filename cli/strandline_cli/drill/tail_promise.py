@@ -74,6 +74,23 @@ async def read_last_ends(
     return {keys: end for keys, end in ends.items() if keys not in fixed}
 
 
+async def read_later_offsets(
+    source: Source, head: TailHead, topics: Sequence[FoundTopic]
+) -> dict[PartitionKeys, PromisedPartition]:
+    """Return the snapshots of a tail that are later than those in `topics`. Raises like `read_chain`."""
+    keys_by_id = {topic.keys.topic_id: topic.keys for topic in topics}
+    own_snapshots = {partition.keys: partition.offsets for topic in topics for partition in topic.partitions}
+    later = {}
+    for keys, snapshot in _by_keys(await load_offsets(source, head), keys_by_id).items():
+        own = own_snapshots.get(keys)
+        if own is None or (snapshot.name.leader_epoch, snapshot.end_offset) > (
+            own.name.leader_epoch,
+            own.end_offset,
+        ):
+            later[keys] = PromisedPartition(snapshot=snapshot)
+    return later
+
+
 def promised_with_tails(stored: FoundPartition, last: TailEnd | None) -> PromisedPartition:
     """Return what a partition's newest manifest and the tails after it promise."""
     if last is None or (stored.manifest is not None and _is_newer(stored.manifest, last)):

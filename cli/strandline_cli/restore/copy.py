@@ -24,13 +24,12 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.gaps import without_unusable_objects
 from strandline_cli.restore.objects import tiers
 from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError
-from strandline_cli.restore.tails.listing import newest_tail_ends
+from strandline_cli.restore.tails.listing import TailMark
 from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
 from strandline_cluster.bucket.restore_status import RecoveryTarget
 from strandline_cluster.partitions.internal_topics import partition_for
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
-from strandline_tiered.formats.restore_point import PartitionId
 from strandline_tiered.reading.inventory_check import MissingObject
 from strandline_tiered.restore.cluster_reader import READS_AT_ONCE, has_changed, read_cluster, read_partition
 from strandline_tiered.restore.plan import (
@@ -99,8 +98,6 @@ class Copy:
         self.reread: dict[PartitionKeys, FoundPartition] = {}
         """The partitions whose newest manifests `run` has read again, as they are stored."""
         self._writer = self._new_writer()
-        self._tail_ends: Mapping[PartitionId, int] = {}
-        """Where the partitions ended in the source's highest tail before `prepare` read anything else."""
         self.found: list[FoundTopic] = []
         """The source's topics as the bucket has them. `_plan` derives `topics` and `offsets` from this list."""
         self.topics = TopicsPlan()
@@ -143,7 +140,6 @@ class Copy:
     async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
         self.close()
-        self._tail_ends = await newest_tail_ends(self._present_bucket, self.source.cluster_id)
         self.state = await read_source(
             self.source, self._target, allows_gaps=self._allows_gaps, choice=self.choice
         )
@@ -332,18 +328,23 @@ class Copy:
         with contextlib.closing(self):
             if self.source.as_of is not None:
                 before = await read_cluster(present, self.source.cluster_id)
+            tails_before = await self._mark_tails()
             await self._copy_partitions()
         await self._writer.topic_manifests(self._planned_topics)
         await self._writer.offsets(self.offsets)
         self.leftovers = await self._writer.leftovers(self.target_id, self._planned_topics, self.offsets)
-        self.source_is_writing = (
-            await has_changed(present, self.source.cluster_id, before) or await self._has_newer_tail()
-        )
+        # A tail changes no manifest, so the tails need a comparison of their own.
+        tails_after = await tails_before.advanced(present, self.source.cluster_id)
+        has_new_uploads = await has_changed(present, self.source.cluster_id, before)
+        self.source_is_writing = has_new_uploads or tails_after.has_records_after(tails_before)
 
-    async def _has_newer_tail(self) -> bool:
-        """Whether the source has stored records in a tail since `prepare`, which changes no manifest."""
-        ends = await newest_tail_ends(self._present_bucket, self.source.cluster_id)
-        return any(offset > self._tail_ends.get(partition, 0) for partition, offset in ends.items())
+    async def _mark_tails(self) -> TailMark:
+        """Return how far the source's tails had got before the copy."""
+        mark = TailMark() if self.state.tails is None else await self.state.tails.listed_mark()
+        if self.source.as_of is None and not self.source.point_time:
+            return mark
+        # The plan for an earlier time has not looked at the later tails.
+        return await mark.advanced(self._present_bucket, self.source.cluster_id)
 
     async def _copy_partitions(self) -> None:
         """Copy all planned partitions, and then those that have failed, with a new plan for each round."""

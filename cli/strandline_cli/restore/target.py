@@ -19,7 +19,7 @@ that must exist, so that a lost object does not go unnoticed. See docs/design/re
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 from uuid import UUID
@@ -27,11 +27,13 @@ from uuid import UUID
 from strandline_cli.restore.missing import check_record, find_missing, with_missing_objects
 from strandline_cli.restore.source import Source, StalledError
 from strandline_cli.restore.tails.download import UNREADABLE
+from strandline_cli.restore.tails.extender import id_of
 from strandline_cli.restore.tails.listing import (
     TailListing,
     find_source_tails,
     has_unexpected_holes,
     load_offsets,
+    newer_snapshots,
     passes_uploads,
 )
 from strandline_cli.restore.tails.restored import RestoredTails
@@ -41,7 +43,7 @@ from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.flush_digest import contents_digest
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
-from strandline_tiered.formats.restore_point import Point, load_newest_point, load_points
+from strandline_tiered.formats.restore_point import PartitionId, Point, load_newest_point, load_points
 from strandline_tiered.reading.inventory_check import InventoryCheck
 from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import INTERNAL_TOPICS, Choice, FoundTopic
@@ -140,7 +142,7 @@ async def _read_state(request: _Request) -> SourceState:
     # If a topic has lost an object, the flush is not enough, and the point may still have that object's records.
     # Only the objects of topics have a `parsed` key.
     is_flushed = matches_flush(source, newest) and not any(item.parsed for item in inventory.missing)
-    if is_flushed and not await tails_pass_flush(source, request.target, point, listing, newest):
+    if is_flushed and not await tails_pass_flush(source, listing, newest):
         return SourceState(newest, newest, tails=tails)
     if request.target is RecoveryTarget.NEWEST:
         warning = await _warning_for_newest(source, point, listing, newest)
@@ -177,13 +179,7 @@ async def _read_newest(request: _Request, point: Point | None) -> list[FoundTopi
     return with_missing_objects(newest, inventory.missing, are_problems=not request.allows_gaps)
 
 
-async def tails_pass_flush(
-    source: Source,
-    target: RecoveryTarget,
-    point: Point | None,
-    listing: TailListing,
-    newest: Sequence[FoundTopic],
-) -> bool:
+async def tails_pass_flush(source: Source, listing: TailListing, newest: Sequence[FoundTopic]) -> bool:
     """Whether the highest tail has changes that the flushed uploads lack. Raises ObjectStoreError.
 
     The digest of a flush covers only manifests and snapshots, which stay unchanged for as long as tails replace uploads.
@@ -194,13 +190,10 @@ async def tails_pass_flush(
     try:
         if passes_uploads(await load_tail(source.bucket, source.cluster_id, head.name), newest):
             return True
-        # Only a restore of the point's chain uses the offsets of a tail.
-        if target is RecoveryTarget.NEWEST or point is None or point.withdrawn or head.name < point.name:
-            return False
         snapshots = await load_offsets(source, head)
     except UNREADABLE:
         return True  # The usual path finds the newest usable tail, and reports this one.
-    return not matches_flush(source, newest, snapshots.values())
+    return not matches_flush(source, newest, newer_snapshots(newest, snapshots))
 
 
 async def _state_after_uploads(
@@ -399,12 +392,12 @@ async def check_point(source: Source, point: Point) -> None:
 
 
 def matches_flush(
-    source: Source, topics: Sequence[FoundTopic], snapshots: Iterable[OffsetsSnapshot] | None = None
+    source: Source, topics: Sequence[FoundTopic], newer: Mapping[PartitionId, OffsetsSnapshot] | None = None
 ) -> bool:
     """Whether the records and offsets are exactly those of a flush with stopped applications.
 
     A flush stores a digest of all end offsets and group offsets in the cluster record. If `topics` give the same
-    digest, nothing was uploaded or lost since then. `snapshots` replace those in `topics`.
+    digest, nothing was uploaded or lost since then. The `newer` snapshots replace those in `topics`.
     """
     flush = source.stored.record.flush if source.stored.record is not None else None
     if flush is None or not flush.quiescent:
@@ -415,6 +408,6 @@ def matches_flush(
         for partition in partitions
         if partition.manifest is not None
     ]
-    if snapshots is None:
-        snapshots = [partition.offsets for partition in partitions if partition.offsets is not None]
-    return flush.contents == contents_digest(ends, snapshots)
+    snapshots = {id_of(partition.keys): partition.offsets for partition in partitions if partition.offsets}
+    snapshots.update(newer or {})
+    return flush.contents == contents_digest(ends, snapshots.values())

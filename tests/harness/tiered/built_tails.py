@@ -192,6 +192,7 @@ class BuiltSource:
         self.logs = {}
         self.uncovered = {}
         self.groups = {}
+        self.commit_count = 0
         self._sequence = 0
         self._previous = PointName(0, 0)
         self._ends_by_name = {self._previous: {}}
@@ -210,6 +211,7 @@ class BuiltSource:
         if OFFSETS.topic_id not in self.topics:
             await put_topic(self.store, OFFSETS, 1, epoch=1)
             self.topics[OFFSETS.topic_id] = PointTopic(OFFSETS.topic, 1)
+        self.commit_count += 1
         committed = CommittedOffset(offset, -1, "", self.now_ms, topic_id=log.keys.topic_id)
         self.groups.setdefault(group, {})[TopicPartition(log.keys.topic, log.keys.partition)] = committed
 
@@ -225,6 +227,13 @@ class BuiltSource:
         log.manifest = apply(manifest, Stamped(name, log.end, self.now_ms))
         await self.store.put(log.keys.key(name), (encode_manifest(log.manifest),))
 
+    async def upload_offsets(self) -> OffsetsSnapshot:
+        """Store an ordinary snapshot of the committed offsets."""
+        name = OffsetsName(1, self.commit_count)
+        snapshot = OffsetsSnapshot(0, name, self.commit_count, self.groups, self.now_ms)
+        await self.store.put(OFFSETS.partition(0).key(name), (encode_offsets(snapshot),))
+        return snapshot
+
     def _cut(self):
         """Return a new name, the ends of the covered partitions, and the encoded offsets."""
         self._sequence += 1
@@ -232,7 +241,7 @@ class BuiltSource:
         name = PointName(1, self._sequence)
         ends = {key: log.log_end() for key, log in self.logs.items() if key not in self.uncovered}
         self._ends_by_name[name] = ends
-        snapshot = OffsetsSnapshot(0, OffsetsName(1, 1), 0, self.groups, WRITTEN_MS)
+        snapshot = OffsetsSnapshot(0, OffsetsName(1, 1), self.commit_count, self.groups, WRITTEN_MS)
         return name, ends, {(OFFSETS.topic_id, 0): [encode_offsets(snapshot)]} if self.groups else {}
 
     def cut_point(self) -> PendingPoint:

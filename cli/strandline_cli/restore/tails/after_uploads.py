@@ -2,21 +2,23 @@
 
 It serves the recovery target `Newest`, and the partitions that a point leaves uncovered. Each partition has a *goal*,
 which is its end in the highest tail that covers it. A partition goes as far toward its goal as its pieces join,
-regardless of the other partitions.
+regardless of the other partitions. A partition of an internal topic gets the highest tail's snapshot of offsets, unless
+its own snapshot is later.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from strandline_cli.restore.tails.download import UNREADABLE, describe_unreadable
-from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions
-from strandline_cli.restore.tails.listing import TailListing
+from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions, with_snapshot
+from strandline_cli.restore.tails.listing import TailListing, load_offsets, newer_snapshots
 from strandline_tiered.formats.epochs import NO_EPOCH
 from strandline_tiered.formats.keys import PartitionKeys, PointName
 from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 from strandline_tiered.formats.restore_point import PartitionId
 from strandline_tiered.restore.plan import FoundPartition, FoundTopic
 from strandline_tiered.stores.workers import run_workers
@@ -70,9 +72,10 @@ class UploadExtension:
             needed = await self._choose_goals()
             damaged_count = len(self._damaged)
             await self._extender.download.fetch(needed)
+            snapshots = await self._load_offsets()
             if len(self._damaged) == damaged_count:
                 break
-        extended: list[FoundPartition] = []
+        extended = list(self._with_newer_offsets(topics, snapshots))
         remaining = iter(self.goals)
 
         async def work() -> None:
@@ -93,6 +96,42 @@ class UploadExtension:
         if not is_whole:
             self.incomplete.add(stored.keys)
         return extended
+
+    async def _load_offsets(self) -> dict[PartitionId, OffsetsSnapshot]:
+        """Return the snapshots of the highest tail, or note that tail as damaged."""
+        if self.highest is None:
+            return {}
+        head, source = self.highest.head, self._extender.source
+        try:
+            return await load_offsets(source, head)
+        except UNREADABLE as error:
+            self._damaged[head.name] = describe_unreadable(error, head.name.tail_key(source.cluster_id))
+            return {}
+
+    def _with_newer_offsets(
+        self, topics: Sequence[FoundTopic], snapshots: Mapping[PartitionId, OffsetsSnapshot]
+    ) -> Iterator[FoundPartition]:
+        """Yield the partitions of the internal topics for which the highest tail has the newest snapshot."""
+        stored = {id_of(partition.keys): partition for topic in topics for partition in topic.partitions}
+        for partition, snapshot in newer_snapshots(topics, snapshots).items():
+            assert self.highest is not None, "the snapshots come from it"
+            keys = self._internal_keys(self.highest, partition, topics)
+            if keys is not None and self._applies(partition):
+                yield with_snapshot(stored.get(partition) or FoundPartition(keys, 0), snapshot, self.highest)
+
+    def _internal_keys(
+        self, tail: StoredTail, partition: PartitionId, topics: Sequence[FoundTopic]
+    ) -> PartitionKeys | None:
+        """Return the keys of a tail's partition, or None if another topic has taken its topic's name since."""
+        topic_id, index = partition
+        if topic_id not in tail.topics:
+            return None
+        name = tail.topics[topic_id].name
+        live_ids = {
+            topic.keys.topic_id for topic in topics if topic.keys.topic == name and not topic.is_deleted
+        }
+        is_replaced = bool(live_ids) and topic_id not in live_ids
+        return None if is_replaced else PartitionKeys(self._listing.cluster_id, name, topic_id, index)
 
     def _stored_of(self, partition: PartitionId) -> FoundPartition:
         topic_id, index = partition

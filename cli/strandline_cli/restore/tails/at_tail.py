@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from strandline_cli.restore.tails.download import UNREADABLE, describe_unreadable
-from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions
+from strandline_cli.restore.tails.extender import Extender, Goal, id_of, with_partitions, with_snapshot
 from strandline_cli.restore.tails.listing import load_offsets
 from strandline_tiered.formats.keys import PointName, TopicKeys
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
@@ -197,9 +197,7 @@ class ChainRestore:
                     index
                 )
                 partition = partitions.get((topic_id, index)) or FoundPartition(keys, highest_epoch=0)
-                # A snapshot that has not changed keeps the time at which it was first encoded.
-                offsets = replace(snapshot, written_at_ms=tail.head.taken_at_ms)
-                partitions[topic_id, index] = replace(partition, offsets=offsets)
+                partitions[topic_id, index] = with_snapshot(partition, snapshot, tail)
         uncovered = self._moved_point(tail).uncovered
         return [partition for key, partition in partitions.items() if key not in uncovered]
 

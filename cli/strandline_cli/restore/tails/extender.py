@@ -20,6 +20,7 @@ from strandline_tiered.formats.epochs import NO_EPOCH
 from strandline_tiered.formats.keys import PartitionKeys, PointName, TopicKeys
 from strandline_tiered.formats.log_ends import LogEnd
 from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, empty_manifest
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 from strandline_tiered.formats.point_cut import OpenTransaction
 from strandline_tiered.formats.restore_point import PartitionId, Point
 from strandline_tiered.restore.plan import INTERNAL_TOPICS, Choice, FoundPartition, FoundTopic
@@ -215,6 +216,12 @@ async def read_inherited(store: ObjectStore, partition: FoundPartition) -> Inher
     transactions = sorted((aborted | listed).values(), key=lambda transaction: transaction.first_offset)
     committed = (transaction for transaction in transactions if transaction.producer_id not in aborted)
     return Inherited(tuple(transactions), frozenset(committed))
+
+
+def with_snapshot(partition: FoundPartition, snapshot: OffsetsSnapshot, tail: StoredTail) -> FoundPartition:
+    """Return a partition of an internal topic with a tail's snapshot of offsets."""
+    # A snapshot that has not changed keeps the time at which it was first encoded.
+    return replace(partition, offsets=replace(snapshot, written_at_ms=tail.head.taken_at_ms))
 
 
 def with_partitions(

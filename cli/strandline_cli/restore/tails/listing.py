@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from types import MappingProxyType
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.tiering.points.attempt import FOLLOWING
@@ -15,6 +16,7 @@ from strandline_cli.restore.source import Source
 from strandline_cli.restore.tails.download import UNREADABLE, describe_unreadable
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PointName, tails_prefix
+from strandline_tiered.formats.log_ends import LogEnd, LogEnds
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 from strandline_tiered.formats.restore_point import OPTED_OUT, PartitionId, Point
 from strandline_tiered.restore.plan import FoundTopic
@@ -50,10 +52,14 @@ class TailListing:
     """Why the tails cannot be listed or read at all, or an empty string."""
 
     @property
+    def highest_name(self) -> PointName | None:
+        """The name of the highest tail, even if it is unusable."""
+        return max([*self.whole, *self.unusable], default=None)
+
+    @property
     def problem(self) -> str:
         """Why the highest tail cannot be used, or an empty string."""
-        highest = max([*self.whole, *self.unusable], default=_LOWEST_NAME)
-        return self.denial or self.unusable.get(highest, "")
+        return self.denial or self.unusable.get(self.highest_name or _LOWEST_NAME, "")
 
     def chain_of(self, point: Point) -> Chain:
         """Return a point's chain. A replica of a bucket can continue an old point for longer than a restore can follow."""
@@ -118,13 +124,52 @@ def passes_uploads(tail: StoredTail, topics: Iterable[FoundTopic]) -> bool:
     return False
 
 
-async def newest_tail_ends(store: ObjectStore, cluster_id: UUID) -> dict[PartitionId, int]:
-    """Return the end offsets in the highest tail, or none if that is unreadable. Raises Unavailable."""
-    try:
-        names = stored_names(await list_tails(store, cluster_id))
-        if not names:
-            return {}
-        tail = await load_tail(store, cluster_id, names[-1])
-    except UNREADABLE:
-        return {}
-    return {partition: end.offset for partition, end in tail.ends.items()}
+def newer_snapshots(
+    topics: Iterable[FoundTopic], snapshots: Mapping[PartitionId, OffsetsSnapshot]
+) -> dict[PartitionId, OffsetsSnapshot]:
+    """Return those of a tail's snapshots that were taken later than the partition's own snapshot in `topics`."""
+    positions = {
+        (topic.keys.topic_id, partition.keys.partition): _position_of(partition.offsets)
+        for topic in topics
+        for partition in topic.partitions
+        if partition.offsets is not None
+    }
+    return {
+        partition: snapshot
+        for partition, snapshot in snapshots.items()
+        if partition not in positions or _position_of(snapshot) > positions[partition]
+    }
+
+
+def _position_of(snapshot: OffsetsSnapshot) -> tuple[int, int]:
+    # The sequences of the two kinds of snapshot come from different counters, and the times from different clocks.
+    return snapshot.name.leader_epoch, snapshot.end_offset
+
+
+class TailMark(NamedTuple):
+    """How far a source has got, by which a restore notices that it still stores records in tails."""
+
+    name: PointName | None = None
+    """The highest known tail or point."""
+    ends: LogEnds = MappingProxyType({})
+
+    def has_records_after(self, earlier: TailMark) -> bool:
+        """Whether any partition has grown since an earlier mark."""
+        return any(
+            end.offset > earlier.ends.get(partition, LogEnd()).offset for partition, end in self.ends.items()
+        )
+
+    async def moved_to(self, store: ObjectStore, cluster_id: UUID, name: PointName) -> TailMark:
+        """Return the mark of a tail, which keeps these ends if the tail is unreadable. Raises Unavailable."""
+        try:
+            return TailMark(name, (await load_tail(store, cluster_id, name)).ends)
+        except UNREADABLE:
+            return TailMark(name, self.ends)
+
+    async def advanced(self, store: ObjectStore, cluster_id: UUID) -> TailMark:
+        """Return the mark of the highest tail. Lists only the tails above this mark. Raises Unavailable."""
+        try:
+            names = stored_names(await list_tails(store, cluster_id, self.name))
+        except Rejected:
+            return self
+        return await self.moved_to(store, cluster_id, names[-1]) if names else self

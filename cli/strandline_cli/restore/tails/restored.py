@@ -8,7 +8,7 @@ from strandline_cli.restore.source import Source
 from strandline_cli.restore.tails.after_uploads import UploadExtension
 from strandline_cli.restore.tails.at_tail import AtTail, ChainRestore
 from strandline_cli.restore.tails.extender import Extender
-from strandline_cli.restore.tails.listing import NEVER_IN_TAILS, TailListing
+from strandline_cli.restore.tails.listing import NEVER_IN_TAILS, TailListing, TailMark
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.restore_point import PartitionId, Point
 from strandline_tiered.restore.plan import Choice, FoundPartition, FoundTopic
@@ -51,7 +51,7 @@ class RestoredTails:
         self._extender.close()
 
     async def extend_newest(self) -> list[FoundTopic]:
-        """Return the topics with all uploads and all tails that continue them."""
+        """Return the topics with all uploads, all tails that continue them, and the newest offsets."""
         return await self._extend_uploads(self._newest, lambda _: True)
 
     async def extend_point(self, chain: Chain, at_point: AtPoint) -> AtTail:
@@ -80,6 +80,14 @@ class RestoredTails:
     async def extend_again(self, stored: FoundPartition) -> FoundPartition:
         """Extend a partition that no point fixes, after its manifest was read again."""
         return stored if self._uploads is None else await self._uploads.extend(stored)
+
+    async def listed_mark(self) -> TailMark:
+        """Return how far the source had got when its tails were listed."""
+        point, name, source = self._point, self.listing.highest_name, self._extender.source
+        mark = TailMark() if point is None else TailMark(point.name, point.ends or {})
+        if name is None or (point is not None and name < point.name):
+            return mark
+        return await mark.moved_to(source.bucket, source.cluster_id, name)
 
     def has_skipped(self, topic: FoundTopic) -> bool:
         """Whether the source has tails, and they were not applied to a topic."""
@@ -118,4 +126,4 @@ class RestoredTails:
     def are_expected(self) -> bool:
         """Whether the listing or the point shows that the source takes tails."""
         has_ends = self._point is not None and self._point.ends is not None
-        return has_ends or bool(self.listing.whole or self.listing.unusable)
+        return has_ends or self.listing.highest_name is not None

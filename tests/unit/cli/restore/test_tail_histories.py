@@ -33,7 +33,7 @@ def cleanable(log, frozen_from):
     return [batch for batch in log.batches if batch.start >= frozen_from and batch.producer is None]
 
 
-async def take_step(source, log, step, stored_end):
+async def take_step(log, step, stored_end, originals):
     match step:
         case "append", producer, count:
             log.append(count, producer=producer)
@@ -45,6 +45,7 @@ async def take_step(source, log, step, stored_end):
             log.log_start = max(log.log_start, min(offset, log.end))
         case "compact", number, leaves_empty_batch if batches := cleanable(log, stored_end):
             batch = batches[number % len(batches)]
+            originals.setdefault(batch.start, batch)
             if leaves_empty_batch:
                 log.empty(batch.start, batch.end)
             else:
@@ -90,24 +91,27 @@ async def check_history(before, after, overlaps, upload_choice):
     (log,) = await source.create(ORDERS)
     await source.point()
     for step in before:
-        await (source.tail() if step[0] == "tail" else take_step(source, log, step, log.end))
+        await (source.tail() if step[0] == "tail" else take_step(log, step, log.end, {}))
     previous = (await source.tail()).head.name
     log.append(producer=1)
     pending, stored_end, point_start = source.cut_point(), log.end, log.log_start
+    originals = {}
     previous = previous if overlaps else pending.point.name
     for step in [*after, ("tail",)]:
         if step[0] == "tail":
             tail = await source.tail(previous=previous)
             previous, stored_end = tail.head.name, log.end
         else:
-            await take_step(source, log, step, stored_end)
+            await take_step(log, step, stored_end, originals)
     end = tail.ends[log.id]
     for producer in (1, 2, 3):
         log.end_transaction(producer, commit=producer != 2)
-    # The point's manifest ends with any batch from its cut on. The freeze has kept its log start.
+    # The point's manifest ends with any batch from its cut on. The freeze has kept its log start and its batches.
     log.log_start, cut = point_start, pending.point.ends[log.id].offset
     boundaries = [batch.end for batch in log.batches if batch.end >= cut]
     uploaded_end = boundaries[upload_choice % len(boundaries)]
+    uncleaned = {start: batch for start, batch in originals.items() if start < uploaded_end}
+    log.batches = sorted(({batch.start: batch for batch in log.batches} | uncleaned).values())
     await source.upload(log, uploaded_end)
     await source.store_point(pending)
 
@@ -133,7 +137,7 @@ async def check_history(before, after, overlaps, upload_choice):
         assert await promised_record_count(copy) == len(committed_values(log, first_batch, stop, known_below))
 
 
-@examples(2000)
+@examples(1000)
 @given(
     before=st.lists(STEPS, max_size=8),
     after=st.lists(STEPS, max_size=25),

@@ -4,16 +4,15 @@ from dataclasses import replace
 
 import pytest
 from tests.harness.restore.copied_logs import NEWEST, POINT, copied, copy_of, on_loop, planned, report_of
-from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, WRITTEN_MS
+from tests.harness.tiered.bucket_support import OLD, ORDERS, WRITTEN_MS
 from tests.harness.tiered.built_tails import BuiltSource
 from tests.virtual.memory_store import MemoryStore
 
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, Flush, encode_record
 from strandline_tiered.formats.flush_digest import contents_digest
-from strandline_tiered.formats.keys import OffsetsName, RecordName
+from strandline_tiered.formats.keys import RecordName, parse_tail_key
 from strandline_tiered.formats.manifest import empty_manifest
-from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, encode_offsets
 
 
 @pytest.fixture
@@ -170,14 +169,53 @@ async def test_a_partition_that_is_read_again_is_extended_again(source, allows_g
     assert (await copy_of(copy, log)).offsets == list(range(6))
 
 
+def committed_offsets(copy):
+    (snapshot,) = copy.offsets.snapshots
+    return [committed.offset for committed in snapshot.groups["g"].values()]
+
+
+@on_loop
+async def test_the_later_of_the_last_tail_and_the_last_snapshot_has_the_offsets(source):
+    (log,) = await source.create(ORDERS)
+    log.append(9)
+    await source.point()
+    for offset, store_offsets in enumerate((source.tail, source.upload_offsets, source.tail), 1):
+        await source.commit("g", log, offset)
+        await store_offsets()
+        assert committed_offsets(await planned(source.store, NEWEST)) == [offset]
+    await source.commit("g", log, 12)
+    await source.tail()
+    assert committed_offsets(await planned(source.store, NEWEST)) == [9], "no group resumes after the end"
+
+
+@pytest.mark.parametrize("target", [NEWEST, POINT])
+@on_loop
+async def test_the_tails_below_a_complete_point_are_not_even_listed(target):
+    listed = []
+
+    class Replica(MemoryStore):
+        async def list(self, prefix, *, after=""):
+            async for info in super().list(prefix, after=after):
+                if "/tails/" in prefix:
+                    listed.append(info.key)
+                yield info
+
+    source = BuiltSource(Replica())
+    await source.create(ORDERS)
+    await source.tail()
+    await source.point()
+    last = await source.tail()
+    await copied(source.store, target)
+    assert set(map(parse_tail_key, listed)) == {last.head.name}
+
+
 async def flushed_log(source):
     """Return a log after a flush with stopped applications."""
     (log,) = await source.create(ORDERS)
     log.append(2)
     await source.commit("g", log, 1)
     await source.point()
-    snapshot = OffsetsSnapshot(0, OffsetsName(1, 1), 0, source.groups, WRITTEN_MS)
-    await source.store.put(OFFSETS.partition(0).key(snapshot.name), (encode_offsets(snapshot),))
+    snapshot = await source.upload_offsets()
     flush = Flush(WRITTEN_MS, WRITTEN_MS, contents_digest([(*log.id, 2)], [snapshot]), quiescent=True)
     record = ClusterRecord(OLD, "", "old", WRITTEN_MS, contents=Contents(), flush=flush)
     await source.store.put(RecordName(1, 1).key(OLD), (encode_record(record),))
@@ -196,13 +234,13 @@ async def test_a_flush_is_exact_only_until_a_tail_has_later_records(source, targ
     assert ((await copy_of(copy, log)).offsets, report_of(copy).exactly_once) == ([0, 1, 2, 3], False)
 
 
+@pytest.mark.parametrize("target", [NEWEST, POINT])
 @on_loop
-async def test_commits_and_deletions_after_a_flush_come_back_too(source):
+async def test_commits_and_deletions_after_a_flush_come_back_too(source, target):
     log = await flushed_log(source)
     await source.commit("g", log, 2)
     await source.tail()
-    (snapshot,) = (await planned(source.store, POINT)).offsets.snapshots
-    assert [committed.offset for committed in snapshot.groups["g"].values()] == [2]
+    assert committed_offsets(await planned(source.store, target)) == [2]
     log.log_start = 1
     await source.tail()
-    assert (await copy_of(await copied(source.store, NEWEST), log)).offsets == [1]
+    assert (await copy_of(await copied(source.store, target), log)).offsets == [1]

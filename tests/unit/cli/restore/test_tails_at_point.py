@@ -193,9 +193,12 @@ async def test_a_new_topic_without_its_manifest_is_reported_and_does_not_stall(s
     assert "except in 1 topic that did not come back" in status["message"]
 
 
+@pytest.mark.parametrize("is_covered", [False, True])
 @pytest.mark.parametrize("is_purged", [False, True])
 @on_loop
-async def test_a_deleted_topic_keeps_the_records_of_earlier_tails_until_it_is_purged(source, is_purged):
+async def test_a_deleted_topic_keeps_the_records_of_earlier_tails_until_it_is_purged(
+    source, is_purged, is_covered
+):
     await source.create(ORDERS)
     (log,) = await source.create(OTHER)
     log.append(2)
@@ -203,7 +206,8 @@ async def test_a_deleted_topic_keeps_the_records_of_earlier_tails_until_it_is_pu
     log.append(2)
     await source.tail()
     del source.topics[OTHER.topic_id]
-    source.uncovered[log.id] = "deleted"
+    if not is_covered:
+        source.uncovered[log.id] = "deleted"
     await source.tail()
     epoch, sequence = FINAL if is_purged else (1, 2)
     await put_topic(source.store, OTHER, 1, epoch=epoch, sequence=sequence, deleted_at_ms=7)
@@ -212,7 +216,9 @@ async def test_a_deleted_topic_keeps_the_records_of_earlier_tails_until_it_is_pu
         assert not [key for key in source.store.objects if key.startswith(f"{NEW}/topics/other")]
     else:
         assert (await copy_of(copy, log)).offsets == [0, 1, 2, 3]
-        assert report_of(copy).status_fields()["point"]["uncovered"] == ["deleted: other:0"]
+        assert report_of(copy).status_fields()["point"]["uncovered"] == (
+            [] if is_covered else ["deleted: other:0"]
+        )
 
 
 @on_loop
