@@ -29,14 +29,15 @@ class Piece(NamedTuple):
     """All retained batches of a partition from `start_offset` to below `end_offset`.
 
     Every batch lies within that range, and compaction may have left gaps. Within a tail, a partition's first piece starts
-    at the previous end or the log start, whichever is higher. Each further piece starts where the one before it ends.
+    at the previous end, or at the batch that contains the log start if that is later. Each further piece starts where the
+    one before it ends.
     """
 
     partition: PartitionId
     start_offset: int
     end_offset: int
     previous_epoch: int
-    """The leader epoch of the record before `start_offset`, or `NO_EPOCH` if the log starts there."""
+    """The leader epoch of the record before `start_offset`, or `NO_EPOCH` if that record is deleted."""
     data: bytes | memoryview
 
 
