@@ -133,6 +133,7 @@ BASIC_SCENARIOS := $(addprefix tests/cluster/, \
   scaling/test_reassignment.py \
   share_groups/test_share_members.py \
   tables/test_follower.py \
+  tails/test_taking_tails.py \
   tiering/test_tiering.py \
   topics/test_new_topics.py \
   transactions/test_transactions.py)
