@@ -13,6 +13,7 @@ from __future__ import annotations
 import argparse
 import json
 import random
+import re
 import shutil
 import sys
 import tempfile
@@ -33,6 +34,8 @@ MAX_LOST_S = 15
 LIFETIME_RANGE_S = (20, 35)
 """How long a cluster runs after its first point. It exceeds `MAX_LOST_S`, so the point alone cannot pass."""
 TRANSACTION = "transaction"
+_RELEVANT_LINE = re.compile(r"warning|error|restore point|\btails?\b", re.IGNORECASE)
+_MAX_LOG_LINES = 12
 
 
 class Outcome(NamedTuple):
@@ -75,9 +78,21 @@ class Rig:
         bank_journal = self._work / "bank"
         for journal in (self._journal, bank_journal):
             journal.unlink(missing_ok=True)
+        for log in self._data.glob("broker-*/broker.log"):
+            link = self._work / f"{log.parent.name}.log"
+            link.unlink(missing_ok=True)
+            link.hardlink_to(log)
         with tail_load.clients(cluster.bootstrap, self._journal, self._options.partitions):
             wait_for(lambda: any(self._bucket.glob("*/points/*.point")), cluster.tail, interval_s=0.5)
             return lose(cluster, bank_journal, lifetime_s)
+
+    def logged_problems(self) -> list[str]:
+        """Return the last warnings of the lost brokers, and what they logged about points and tails."""
+        lines = []
+        for log in sorted(self._work.glob("broker-*.log")):
+            relevant = filter(_RELEVANT_LINE.search, log.read_text(errors="replace").splitlines())
+            lines += [f"  {log.stem}: {line[:300]}" for line in list(relevant)[-_MAX_LOG_LINES:]]
+        return lines
 
     def restore(self, loss: Loss) -> dict:
         """Restore to `Point`, delete the lost cluster's objects, and return what the report says about the point."""
@@ -148,6 +163,8 @@ def run(rig: Rig, rounds: int, rng: random.Random) -> bool:
                 f"{reported_s:.1f} s before the kill: {'; '.join(findings) or 'correct'}"
             )
             say("  restored " + ", ".join(describe(outcomes, kind) for kind in (RECORD, COMMIT, TRANSACTION)))
+            if findings:
+                say("\n".join(rig.logged_problems()))
             if number < rounds:
                 loss = rig.lose(cluster, rng.uniform(*LIFETIME_RANGE_S))
     say(f"{rounds - failures} of {rounds} restores were correct; at most {max(losses_s):.1f} s were lost")
