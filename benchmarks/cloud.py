@@ -148,6 +148,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
             )
         if "Kafka" in (options.system or ()):
             parser.error("--housekeeping cannot measure Kafka, which ships no plugin for S3")
+        if options.one_broker and "tails" in options.housekeeping:
+            parser.error("the case `tails` measures the clients of three brokers; omit --one-broker")
         if min(options.interval, options.cycles) < 1:
             parser.error("--interval and --cycles must be at least 1")
     elif options.one_broker or options.partitions:

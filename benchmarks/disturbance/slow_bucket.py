@@ -26,6 +26,9 @@ from tests.real.ports import reserve_ports
 from tests.real.servers.buckets import S3Bucket
 from tests.real.systems import HOST
 
+from strandline_tiered.formats.keys import TAIL_SUFFIX, parse_tail_key
+from strandline_tiered.tails.tail import decode_tail_head
+
 MIN_LATENCY_MS, MAX_LATENCY_MS = 30, 50
 _PREFIX = "backfill"
 _OTHER_FIELDS = (
@@ -56,6 +59,9 @@ class Traffic(Shared):
         ("stored_bytes", ctypes.c_int64),
         ("stored_segments", ctypes.c_int64),
         ("stored_points", ctypes.c_int64),
+        ("stored_tails", ctypes.c_int64),
+        # The Unix time in the head of the last tail. It is written before `stored_tails`.
+        ("tail_taken_at_ms", ctypes.c_int64),
         ("server_pid", ctypes.c_int),
     )
 
@@ -156,6 +162,9 @@ class _Server:
         self._traffic.stored_bytes += len(data)
         self._traffic.stored_segments += key.endswith(".seg")
         self._traffic.stored_points += key.endswith(".point")
+        if key.endswith(TAIL_SUFFIX) and (name := parse_tail_key(key.removeprefix(f"{_PREFIX}/"))):
+            self._traffic.tail_taken_at_ms = decode_tail_head(name, data).taken_at_ms
+            self._traffic.stored_tails += 1
 
     def _upload(self, request: web.Request, key: str, body: bytes) -> web.Response:
         query = request.query

@@ -13,13 +13,18 @@ from tests.real.children import wait_until
 from tests.real.clients import topics
 from tests.real.clients.load import LoadError
 
+from benchmarks.experiment import Values
 from benchmarks.housekeeping.production import Production
+from benchmarks.housekeeping.samples import Samples
+from benchmarks.housekeeping.tail_windows import TailWindows
 from strandline_broker.tiering.merging.transfers import MIN_INPUTS_PER_S
 from strandline_broker.tiering.points.writer import PERIOD_SHARE
 
 TOPIC = "bench-orders"
 _AGED_TOPIC = "bench-aged"
 _POINT_INTERVAL = "tiering_restore_point_interval_ms"
+TAIL_INTERVAL_S = 10
+_MIN_TAILS = 3
 _MIN_POINTS = 4
 _MIN_FLUSHES = 2
 """Only the third point deletes anything."""
@@ -52,8 +57,18 @@ class Scale(NamedTuple):
         return Scale(self.brokers, max(12, self.partitions // 10), interval_s=6, cycles=1)
 
 
+class Rates(NamedTuple):
+    """What the Java clients do besides their records."""
+
+    transactional_producers: int
+    """Each commits three transactions a second. At a higher rate, one transaction would often wait for another."""
+    offset_commits_per_s: int
+
+
 class Case:
     """The steps of a measurement, in their order. The clients run throughout."""
+
+    rates = Rates(transactional_producers=1, offset_commits_per_s=5)
 
     def __init__(self, scale: Scale) -> None:
         self.scale = scale
@@ -69,6 +84,10 @@ class Case:
     def run(self, _production: Production, /) -> None:
         """Return when the measured time must end. Raises LoadError if the work did not happen."""
         time.sleep(self.scale.duration_s)
+
+    def compare(self, _samples: Samples, /) -> Values:
+        """Return the values that only this case has."""
+        return {}
 
 
 class Control(Case):
@@ -98,6 +117,42 @@ class Points(Case):
         expected = production.bucket.stored_points + self.scale.cycles
         time.sleep(PERIOD_SHARE * self.scale.duration_s)
         wait_until(lambda: production.bucket.stored_points >= expected, "a restore point")
+
+
+class Tails(Points):
+    """Restore points, and a tail every 10 s. The time between tails serves as the control; see `tail_windows`."""
+
+    rates = Rates(transactional_producers=3, offset_commits_per_s=10)
+
+    def __init__(self, scale: Scale) -> None:
+        super().__init__(scale)
+        self._windows = TailWindows(TAIL_INTERVAL_S)
+
+    def broker_config(self) -> dict[str, str]:
+        """Add the interval of production.yaml."""
+        return {**super().broker_config(), "tiering_tail_interval_ms": str(1000 * TAIL_INTERVAL_S)}
+
+    def prepare(self, production: Production) -> None:
+        """Take the first points with flushes, and wait until the tails have caught up."""
+        for _ in range(_MIN_FLUSHES):
+            production.flush()
+            production.write_to_all(TOPIC, self.scale.partitions)
+        expected = production.bucket.stored_tails + 2
+        wait_until(lambda: production.bucket.stored_tails >= expected, "two tails")
+
+    def run(self, production: Production) -> None:
+        """Watch the tails until each cycle has stored its point."""
+        bucket = production.bucket
+        points, tails = bucket.stored_points + self.scale.cycles, bucket.stored_tails + _MIN_TAILS
+        self._windows.watch(
+            production,
+            until=lambda: bucket.stored_points >= points and bucket.stored_tails >= tails,
+            timeout_s=2 * self.scale.duration_s + 2 * _MIN_TAILS * TAIL_INTERVAL_S,
+        )
+
+    def compare(self, samples: Samples) -> Values:
+        """Return the latencies and the CPU between the tails."""
+        return self._windows.compare(samples)
 
 
 class Deadlines(Case):
@@ -160,6 +215,7 @@ def _is_idle(production: Production) -> bool:
 CASES: dict[str, type[Case]] = {
     "control": Control,
     "points": Points,
+    "tails": Tails,
     "deadlines": Deadlines,
     "merges": Merges,
 }

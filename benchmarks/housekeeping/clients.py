@@ -19,9 +19,10 @@ from tests.real.clients.load import LoadError
 from tests.real.systems import HOST
 
 from benchmarks import java_clients
-from benchmarks.experiment import Values, percentile, prefixed
-from benchmarks.housekeeping.cases import TOPIC
+from benchmarks.experiment import Values, prefixed
+from benchmarks.housekeeping.cases import TOPIC, Rates
 from benchmarks.housekeeping.production import Production
+from benchmarks.housekeeping.samples import Sample, summarize
 from benchmarks.java_clients import Program
 
 PAUSE_LIMIT_MS = 20
@@ -36,6 +37,8 @@ class Applications:
 
     def __init__(self, program: Program) -> None:
         self._program = program
+        self.samples: dict[str, list[Sample]] = {}
+        """The measured operations by their kind, after `end`."""
 
     def begin(self) -> None:
         """Begin the measured time."""
@@ -44,17 +47,18 @@ class Applications:
     def end(self) -> Values:
         """Stop the load, and return the latencies of all operations that were due. Raises LoadError."""
         values: Values = {}
-        for operation, latencies_ms in json.loads(self._program.request("end")).items():
-            values |= prefixed(operation, _summarize(latencies_ms))
+        for operation, rows in json.loads(self._program.request("end")).items():
+            samples = self.samples[operation] = [Sample(*row) for row in rows]
+            values |= prefixed(operation, summarize([sample.latency_ms for sample in samples]))
         return values
 
 
 @contextmanager
-def applications(production: Production) -> Iterator[Applications]:
+def applications(production: Production, rates: Rates) -> Iterator[Applications]:
     """Run the Java clients for the duration of the block."""
     cluster, tls = production.deployment.cluster, production.deployment.tls
     topics.create(cluster, _PAYMENTS, cluster.size)
-    arguments = [tls.bootstrap, str(tls.certificate), *production.login, TOPIC, _PAYMENTS]
+    arguments = [tls.bootstrap, str(tls.certificate), *production.login, TOPIC, _PAYMENTS, *map(str, rates)]
     with java_clients.running("Applications", arguments) as program:
         yield Applications(program)
 
@@ -67,6 +71,8 @@ class LoopProbe:
 
     def __init__(self, production: Production, partitions: int, pool: ThreadPoolExecutor) -> None:
         self._production = production
+        self.samples: dict[str, list[Sample]] = {}
+        """It stays empty, because the probe reports only a summary."""
         self._is_stopped = threading.Event()
         self._began_at = math.inf
         self._delays_ms: list[float] = []
@@ -88,7 +94,7 @@ class LoopProbe:
             job.result()
         pauses = sum(delay_ms > PAUSE_LIMIT_MS for delay_ms in self._delays_ms)
         return prefixed(
-            "loop", _summarize(self._delays_ms) | {"pauses": pauses, "cpu_ms": 1000 * self._most_cpu_s}
+            "loop", summarize(self._delays_ms) | {"pauses": pauses, "cpu_ms": 1000 * self._most_cpu_s}
         )
 
     def _write(self, partitions: int) -> None:
@@ -139,8 +145,3 @@ def loop_probe(production: Production, partitions: int) -> Iterator[LoopProbe]:
             yield probe
         finally:
             probe.stop()
-
-
-def _summarize(latencies_ms: list[float]) -> Values:
-    percentiles = {f"p{percent}_ms": percentile(latencies_ms, percent) for percent in (50, 99, 99.9)}
-    return {**percentiles, "max_ms": max(latencies_ms), "count": len(latencies_ms)}

@@ -55,7 +55,7 @@ def _measure(case_type: type[Case], scale: Scale, system: System, workspace: Wor
         if scale.brokers == 1:
             load = stack.enter_context(clients.loop_probe(production, scale.partitions))
         else:
-            load = stack.enter_context(clients.applications(production))
+            load = stack.enter_context(clients.applications(production, case.rates))
         production.write_to_all(TOPIC, scale.partitions)
         report("the clients are running")
         case.prepare(production)
@@ -77,7 +77,8 @@ def _measure(case_type: type[Case], scale: Scale, system: System, workspace: Wor
             "rss_mb": production.deployment.rss_mb(),
             "stall_ms": 1000 * stalls.longest_s,
         }
-        return {**load.end(), **growth, **rates, **levels}
+        latencies = load.end()
+        return {**latencies, **case.compare(load.samples), **growth, **rates, **levels}
 
 
 def _read_counters(production: Production, pids: list[int]) -> Values:
@@ -91,13 +92,16 @@ def _read_counters(production: Production, pids: list[int]) -> Values:
         "deletions": bucket.deletions,
         "segments": bucket.stored_segments,
         "points": bucket.stored_points,
+        "tails": bucket.stored_tails,
     }
 
 
 def _latency_rows(key: str, title: str) -> Iterator[Row]:
     for name in ("p50", "p99", "p99.9", "max"):
         yield Row(f"{key}_{name}_ms", f"{title}: {name}", "ms")
+        yield Row(f"between_{key}_{name}_ms", f"{title}: {name} between tails", "ms")
     yield Row(f"{key}_count", f"{title}: samples", "count")
+    yield Row(f"between_{key}_count", f"{title}: samples between tails", "count")
 
 
 _ROWS = (
@@ -109,11 +113,15 @@ _ROWS = (
     Row("loop_pauses", f"loop delays over {clients.PAUSE_LIMIT_MS} ms", "count"),
     Row("loop_cpu_ms", "most CPU of the broker during one delay", "ms"),
     Row("cores", "CPU of the brokers", "cores"),
+    Row("between_cores", "CPU of the brokers between tails", "cores"),
     Row("rss_mb", "resident memory of a broker", "MB"),
     Row("requests", "requests to the bucket", "count"),
     Row("deletions", "requests to delete", "count"),
     Row("segments", "uploaded or merged segments", "count"),
     Row("points", "restore points", "count"),
+    Row("tails", "tails", "count"),
+    Row("tail_p50_ms", "from a tail's time until it is stored: p50", "ms"),
+    Row("tail_max_ms", "from a tail's time until it is stored: max", "ms"),
     Row("iops", "requests to each volume", "IOPS"),
     Row("journals", "volumes with a journal", "count"),
     Row("machine_percent", "load of the machine", "%"),
@@ -123,7 +131,7 @@ _ROWS = (
 _APPLICATIONS = (
     "Three brokers and their Java clients are 1 ms of round trip apart. Each second has 75 records of 20 KB for six busy "
     "partitions, 25 records of 1 KB for all partitions, five offset commits and three transactions. Latency runs from the "
-    "time at which an operation is due."
+    "time at which an operation is due. Only the case `tails` takes tails, and it has ten commits and nine transactions."
 )
 _PROBE = (
     "One broker leads all partitions, and receives about 100 records of 1 KB a second. The loop delay is the time of an "

@@ -2,6 +2,7 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.nio.ByteBuffer;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -27,20 +28,28 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * A continuous load of records, transactions and offset commits, driven by benchmarks/housekeeping/clients.py.
  *
- * <p>Arguments: BOOTSTRAP CERTIFICATE USER PASSWORD RECORDS_TOPIC TRANSACTIONS_TOPIC. The program prints "ready" when
- * the load runs. The first input line begins the measured time, and the second ends it. The program then waits for all
- * operations that were due, and prints their latencies in milliseconds as JSON. Any failure ends the program.
+ * <p>Arguments: BOOTSTRAP CERTIFICATE USER PASSWORD RECORDS_TOPIC TRANSACTIONS_TOPIC TRANSACTIONAL_IDS COMMITS_PER_S.
+ * TRANSACTIONAL_IDS is the number of transactional producers.
+ * The program prints "ready" when the load runs. The first input line begins the measured time, and the second ends it.
+ * The program then waits for all operations that were due. It prints each one's due time in Unix milliseconds and its
+ * latency in milliseconds, as JSON. Any failure ends the program.
  */
 public class Applications {
     private static final int RECORDS_PER_S = 100;
     private static final int TRANSACTIONS_PER_S = 3;
-    private static final int COMMITS_PER_S = 5;
     private static final int BUSY_PARTITIONS = 6;
     private static final int LEADERS = 3;
     private static final long TIMEOUT_S = 90;
 
+    private record Sample(long dueAtMs, double latencyMs) {
+        @Override
+        public String toString() {
+            return "[" + dueAtMs + ", " + latencyMs + "]";
+        }
+    }
+
     private final Map<String, Object> connection;
-    private final Map<String, Queue<Double>> latenciesMs = new ConcurrentSkipListMap<>();
+    private final Map<String, Queue<Sample>> samples = new ConcurrentSkipListMap<>();
     private final Semaphore receivedRecords = new Semaphore(0);
     private int sentRecords;
     private volatile long beginNs = Long.MAX_VALUE;
@@ -59,7 +68,8 @@ public class Applications {
 
     public static void main(String[] arguments) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(error));
-        new Applications(arguments[0], arguments[1], arguments[2], arguments[3]).run(arguments[4], arguments[5]);
+        new Applications(arguments[0], arguments[1], arguments[2], arguments[3])
+            .run(arguments[4], arguments[5], Integer.parseInt(arguments[6]), Integer.parseInt(arguments[7]));
         Runtime.getRuntime().halt(0);
     }
 
@@ -68,9 +78,10 @@ public class Applications {
         Runtime.getRuntime().halt(1);
     }
 
-    private void run(String recordsTopic, String transactionsTopic) throws Exception {
+    private void run(String recordsTopic, String transactionsTopic, int transactionalIds, int commitsPerS) throws Exception {
         startConsumer(recordsTopic);
-        List<Thread> senders = List.of(records(recordsTopic), transactions(transactionsTopic), commits(transactionsTopic));
+        List<Thread> senders = new ArrayList<>(List.of(records(recordsTopic), commits(transactionsTopic, commitsPerS)));
+        for (int number = 0; number < transactionalIds; number++) senders.add(transactions(transactionsTopic, number));
         System.gc(); // moves the clients out of the young generation, which keeps later collections short
         senders.forEach(Thread::start);
         System.out.println("ready");
@@ -82,7 +93,7 @@ public class Applications {
         endNs = System.nanoTime();
         for (Thread sender : senders) sender.join();
         if (!receivedRecords.tryAcquire(sentRecords, TIMEOUT_S, TimeUnit.SECONDS)) throw new IllegalStateException("records are missing");
-        System.out.println(latenciesMs.entrySet().stream()
+        System.out.println(samples.entrySet().stream()
             .map(entry -> "\"" + entry.getKey() + "\": " + entry.getValue())
             .collect(Collectors.joining(", ", "{", "}")));
     }
@@ -122,13 +133,13 @@ public class Applications {
     }
 
     /** Most transactions write to every leader. The others write to one, which shows what further leaders cost. */
-    private Thread transactions(String topic) {
-        KafkaProducer<byte[], byte[]> producer = producer(Map.of("transactional.id", topic));
+    private Thread transactions(String topic, int number) {
+        KafkaProducer<byte[], byte[]> producer = producer(Map.of("transactional.id", topic + "-" + number));
         if (producer.partitionsFor(topic).stream().map(partition -> partition.leader().id()).distinct().count() != LEADERS) {
             throw new IllegalStateException("each broker must lead a partition of " + topic);
         }
         producer.initTransactions();
-        Random random = new Random(2);
+        Random random = new Random(2 + 10 * number);
         return paced(() -> random.nextDouble(0.8, 1.2) / TRANSACTIONS_PER_S, dueNs -> {
             int leaders = random.nextInt(4) == 0 ? 1 : LEADERS;
             int first = random.nextInt(LEADERS);
@@ -141,10 +152,10 @@ public class Applications {
         });
     }
 
-    private Thread commits(String topic) {
+    private Thread commits(String topic, int perS) {
         KafkaConsumer<byte[], byte[]> consumer = consumer("strandline-commits");
         Random random = new Random(3);
-        return paced(() -> random.nextDouble(0.8, 1.2) / COMMITS_PER_S, dueNs -> {
+        return paced(() -> random.nextDouble(0.8, 1.2) / perS, dueNs -> {
             consumer.commitSync(Map.of(new TopicPartition(topic, 0), new OffsetAndMetadata(random.nextInt(1000))));
             complete("commit", dueNs);
         });
@@ -162,7 +173,9 @@ public class Applications {
 
     private void complete(String operation, long dueNs) {
         if (dueNs < beginNs) return;
-        latenciesMs.computeIfAbsent(operation, key -> new ConcurrentLinkedQueue<>()).add((System.nanoTime() - dueNs) / 1e6);
+        double latencyMs = (System.nanoTime() - dueNs) / 1e6;
+        Sample sample = new Sample(System.currentTimeMillis() - Math.round(latencyMs), latencyMs);
+        samples.computeIfAbsent(operation, key -> new ConcurrentLinkedQueue<>()).add(sample);
     }
 
     private KafkaProducer<byte[], byte[]> producer(Map<String, Object> overrides) {
