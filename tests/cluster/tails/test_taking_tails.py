@@ -20,6 +20,7 @@ from tests.harness.txn.cluster import create, delete, leader_of, undelete
 from tests.virtual.faulty_store import Kind
 
 from strandline_broker.server import registration
+from strandline_broker.tiering.points import writer
 from strandline_broker.tiering.points.messages import ChainEndedError, Step
 from strandline_broker.tiering.tails import live_chain, part
 from strandline_broker.tiering.tails.writer import DELAY_SHARE
@@ -250,6 +251,20 @@ async def test_an_offline_partition_returns_the_others_to_the_interval_of_points
             assert await restorable_age_s(cluster) < 1.3 * POINT_INTERVAL_S
             await asyncio.sleep(1)
         assert cluster.state.uncovered_count == 1
+
+
+async def test_tails_resume_soon_after_a_point_that_missed_a_partition_for_a_moment(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "MAX_SETBACKS", 0)
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t", partitions=3, replicas=1)
+        other = other_than_writer(cluster)
+        await cluster.three.stop(other)
+        cluster.writer.points.tails.note_point_lost("the test has ended the chain")
+        assert (await cluster.take_point()).ends is None
+        await cluster.three.start(other)
+        await until(
+            lambda: cluster.state.tail_at_ms > cluster.state.taken_at_ms and not cluster.state.uncovered_count
+        )
 
 
 async def test_a_slow_tail_gives_way_to_delete_records(tmp_path, monkeypatch):

@@ -34,6 +34,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -103,6 +104,8 @@ RETRY_SHARE = 0.1
 LONGEST_RETRY_S = 30.0
 FLUSH_RETRY_S = 3.0
 """The pause after a setback while a flush waits. `MAX_SETBACKS` such pauses end before the flush counts as blocked."""
+FIRST_INCOMPLETE_RETRY_S = 5.0
+"""No tail follows a point with uncovered partitions. The next point then comes after this time, which doubles each time."""
 REPORT_AFTER_FAILURES = 3
 """After this many failed attempts since the last point, the problem is published in the annotation."""
 _PAUSE_AFTER_WITHDRAWAL_S = 1.0
@@ -157,6 +160,8 @@ class PointWriter:
         self._is_point_due = False
         # The monotonic time until which tails postpone the retry after a lasting setback.
         self._held_back_until = 0.0
+        # The pause after the last point if it cannot start tails because of uncovered partitions, and otherwise infinite.
+        self._incomplete_retry_s = math.inf
         # The sequence of the last stored point.
         self._stored_sequence = 0
         # The last flush that requested a point, and the sequence of the first attempt after that request.
@@ -281,6 +286,8 @@ class PointWriter:
             # was taken, so a changed setting needs a new point at once.
             if points.taken_at_ms and points.interval_ms in (self.interval_ms, self._long_interval_ms):
                 pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
+            if points.uncovered_count and self._tails.may_start_chain:
+                pause_s = min(pause_s, LONGEST_RETRY_S)
             await self._pause(pause_s)
             while epoch is not None and epoch == self._epoch() and self._has_work():
                 self._requested.clear()
@@ -351,7 +358,7 @@ class PointWriter:
         self._problem = ""
         self._backoff.reset()
         period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
-        return began + period_s - self._clock.monotonic()
+        return min(began + period_s - self._clock.monotonic(), self._incomplete_retry_s)
 
     async def _hold_back(self, epoch: int, until: float) -> None:
         """Publish a lasting setback, and let tails postpone the retry, which would upload all other partitions again."""
@@ -411,10 +418,19 @@ class PointWriter:
         )
         await self._put(point)
         self._tails.note_point(point)
+        self._schedule_incomplete_retry(prevents_tails=wants_ends and not starts_chain)
         if previous.name == _BEFORE_FIRST_POINT:
             await self._put_proof_of_first_point(name)
         await self._announce(point, interval_ms, uncovered_count, attempt.describe(attempt.uncovered))
         await self._delete_older_points(name, is_complete=not uncovered_count)
+
+    def _schedule_incomplete_retry(self, *, prevents_tails: bool) -> None:
+        if not prevents_tails:
+            self._incomplete_retry_s = math.inf
+        elif self._incomplete_retry_s == math.inf:
+            self._incomplete_retry_s = FIRST_INCOMPLETE_RETRY_S
+        else:
+            self._incomplete_retry_s = min(2 * self._incomplete_retry_s, self.interval_ms / 1000)
 
     def _create_attempt(self, prepare: Request, links: Links, previous: Point) -> Attempt:
         """Return the attempt. Raises AttemptError if this broker is no longer the writer."""
