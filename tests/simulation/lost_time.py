@@ -22,6 +22,7 @@ import random
 import sys
 import tempfile
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,10 +33,9 @@ from tests.harness.points.cluster import restore, source
 from tests.harness.points.hazards import in_background
 from tests.harness.txn.cluster import request
 from tests.virtual.faulty_store import Fault, Kind
-from tests.virtual.loop import VirtualLoop
+from tests.virtual.loop import VirtualLoop, simulate
 from tests.virtual.store import MemoryStore
 from tests.virtual.unavailable_store import BrokerStore
-from tests.virtual.virtual_run import run_with_processes
 
 from strandline_broker.tiering.points.messages import Step
 from strandline_broker.wire.apis import ApiKey
@@ -186,8 +186,8 @@ class Load:
 class Disasters:
     """Runs the phases, and collects the kills."""
 
-    def __init__(self, cluster, plan, load):
-        self._cluster, self._plan, self._load = cluster, plan, load
+    def __init__(self, cluster, plan, load, on_progress):
+        self._cluster, self._plan, self._load, self._on_progress = cluster, plan, load, on_progress
         self._rng = random.Random(plan.seed)
         self._stores = []
         self.kills = []
@@ -199,7 +199,8 @@ class Disasters:
         await self._phase(DURING_POINT, share, self._until_the_point_is_announced())
         await self._phase(UPDATE, share, self._restart_brokers())
         await asyncio.sleep(LIMITS_S[UPDATE])
-        await self._cluster.take_point()
+        self._cluster.writer.points.writer.request()  # The outage begins with a point that has its whole lifetime.
+        await self._until_the_point_is_announced()
         await self._phase(OUTAGE, 2 * share, self._lose_the_store())
 
     async def _phase(self, phase, count, work):
@@ -217,6 +218,7 @@ class Disasters:
             await work
         assert len(drawn) == count, f"the phase `{phase}` was too short"
         self._load.check_progress(began, now())
+        self._on_progress(f"{phase}: ran for {now() - began:.0f} s")
         self.kills += sorted(drawn, key=lambda kill: kill.at)
 
     async def _until_a_point_begins(self):
@@ -255,7 +257,7 @@ class Disasters:
         await asyncio.sleep(self._plan.outage_s)
 
 
-async def measure(directory, plan, on_loss=lambda loss: None):
+async def measure(directory, plan, on_progress=lambda line: None):
     """Return the loss of each kill."""
     settings = {"tiering_tail_interval_ms": "10000", **DEFAULT_LEASES}
     async with source(directory, plan.point_interval_s, rebalance=True, **settings) as cluster:
@@ -267,7 +269,7 @@ async def measure(directory, plan, on_loss=lambda loss: None):
             leader = next(b for b in cluster.three.brokers.values() if b.replicas.find(topic, 0).is_leader)
             await request(cluster.three, leader, ApiKey.PRODUCE, PRODUCE_V, produce(topic, {0: filler}))
         load = Load(cluster, plan.partitions)
-        disasters = Disasters(cluster, plan, load)
+        disasters = Disasters(cluster, plan, load, on_progress)
         async with in_background(load.run()):
             await asyncio.sleep(LIMITS_S[HEALTHY])
             await disasters.run()
@@ -275,13 +277,10 @@ async def measure(directory, plan, on_loss=lambda loss: None):
     for number, kill in enumerate(disasters.kills):
         place = directory / f"restore-{number}"
         place.mkdir()
-        losses.append(load.loss_of(kill, await restore(place, kill.bucket, cluster.cluster_id)))
-        on_loss(losses[-1])
+        loss = load.loss_of(kill, await restore(place, kill.bucket, cluster.cluster_id))
+        on_progress(f"{loss.phase}: lost {loss.seconds:.1f} s, kept {loss.kept_count:,} records and commits")
+        losses.append(loss)
     return losses
-
-
-def run(directory, plan, on_loss=lambda loss: None):
-    return run_with_processes(lambda _: measure(directory, plan, on_loss), VirtualLoop(limit_s=86_400))
 
 
 def main():
@@ -293,14 +292,10 @@ def main():
     options = parser.parse_args()
     plan = Plan(options.partitions, options.kills, options.outage_minutes * 60, seed=options.seed)
 
-    def show(loss):
-        print(
-            f"{loss.phase}: lost {loss.seconds:.1f} s, kept {loss.kept_count:,} records and commits",
-            flush=True,
-        )
-
+    loop, show = VirtualLoop(limit_s=86_400), partial(print, flush=True)
     with tempfile.TemporaryDirectory() as directory:
-        losses = run(Path(directory), plan, show)
+        losses = simulate(lambda _: measure(Path(directory), plan, show), loop)
+    assert not loop.failures, loop.failures
     for phase, limit_s in LIMITS_S.items():
         seconds = [loss.seconds for loss in losses if loss.phase == phase]
         print(
