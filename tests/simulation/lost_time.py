@@ -1,7 +1,7 @@
 """Measures on virtual time what a disaster loses while tails are on, with the intervals of production.yaml.
 
 A *kill* is a copy of the bucket at a random instant, which is all that remains if every broker dies then. The cluster keeps
-running, so one run can have many kills. Each copy is restored by the real procedure, and read by a broker. The run has
+running, so one run can have many kills. Each copy is restored by the real procedure, and then read. The run has
 three phases:
 
 1. The cluster is healthy, and takes a restore point. Half of these kills happen during that point.
@@ -17,7 +17,9 @@ import argparse
 import asyncio
 import contextlib
 import itertools
+import logging
 import math
+import os
 import random
 import sys
 import tempfile
@@ -31,6 +33,8 @@ from tests.harness.brokers.raw_client import PRODUCE_V, produce
 from tests.harness.group.group_requests import NEWEST, commit_body
 from tests.harness.points.cluster import restore, source
 from tests.harness.points.hazards import in_background
+from tests.harness.tails.observing import now_ms
+from tests.harness.tails.restored_bucket import restore_objects
 from tests.harness.txn.cluster import request
 from tests.virtual.faulty_store import Fault, Kind
 from tests.virtual.loop import VirtualLoop, simulate
@@ -48,6 +52,8 @@ DEFAULT_LEASES = {"lease_duration_ms": "10000", "lease_renew_ms": "3000"}
 RECORD_PERIOD_S = 60
 """Each partition gets one record in this time."""
 DOWNTIME_S = 15
+MAX_PARTITIONS_WITH_BROKER = 100
+"""With more partitions, the restored objects are read directly, because a simulated broker's start would take a minute."""
 _BROKEN_CONNECTION = (OSError, EOFError, TimeoutError)
 
 
@@ -275,9 +281,13 @@ async def measure(directory, plan, on_progress=lambda line: None):
             await disasters.run()
     losses = []
     for number, kill in enumerate(disasters.kills):
-        place = directory / f"restore-{number}"
-        place.mkdir()
-        loss = load.loss_of(kill, await restore(place, kill.bucket, cluster.cluster_id))
+        if plan.partitions <= MAX_PARTITIONS_WITH_BROKER:
+            place = directory / f"restore-{number}"
+            place.mkdir()
+            restored = await restore(place, kill.bucket, cluster.cluster_id)
+        else:
+            restored = await restore_objects(kill.bucket, cluster.cluster_id, now_ms(cluster))
+        loss = load.loss_of(kill, restored)
         on_progress(f"{loss.phase}: lost {loss.seconds:.1f} s, kept {loss.kept_count:,} records and commits")
         losses.append(loss)
     return losses
@@ -292,6 +302,7 @@ def main():
     options = parser.parse_args()
     plan = Plan(options.partitions, options.kills, options.outage_minutes * 60, seed=options.seed)
 
+    logging.disable(logging.WARNING)  # The outage causes thousands of warnings.
     loop, show = VirtualLoop(limit_s=86_400), partial(print, flush=True)
     with tempfile.TemporaryDirectory() as directory:
         losses = simulate(lambda _: measure(Path(directory), plan, show), loop)
@@ -309,4 +320,6 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    status = main()
+    sys.stdout.flush()
+    os._exit(status)  # The tasks of the killed brokers cannot be finalized.
