@@ -16,9 +16,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import gc
 import itertools
 import logging
 import math
+import multiprocessing
 import os
 import random
 import sys
@@ -27,6 +29,7 @@ from collections import defaultdict
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
+from uuid import UUID
 
 from tests.harness.brokers.in_process import now, until
 from tests.harness.brokers.raw_client import PRODUCE_V, produce
@@ -55,6 +58,7 @@ DOWNTIME_S = 15
 MAX_PARTITIONS_WITH_BROKER = 100
 """With more partitions, the restored objects are read directly, because a simulated broker's start would take a minute."""
 _BROKEN_CONNECTION = (OSError, EOFError, TimeoutError)
+_forked_run = None
 
 
 class Plan(NamedTuple):
@@ -77,6 +81,9 @@ class Loss(NamedTuple):
     phase: str
     seconds: float
     kept_count: int
+
+    def __str__(self):
+        return f"{self.phase}: lost {self.seconds:.1f} s, kept {self.kept_count:,} records and commits"
 
 
 class CloudLatency:
@@ -263,8 +270,16 @@ class Disasters:
         await asyncio.sleep(self._plan.outage_s)
 
 
-async def measure(directory, plan, on_progress=lambda line: None):
-    """Return the loss of each kill."""
+class Run(NamedTuple):
+    """What remains after the phases."""
+
+    load: Load
+    kills: list[Kill]
+    cluster_id: UUID
+    ended_ms: int
+
+
+async def run_phases(directory, plan, on_progress=lambda line: None):
     settings = {"tiering_tail_interval_ms": "10000", **DEFAULT_LEASES}
     async with source(directory, plan.point_interval_s, rebalance=True, **settings) as cluster:
         await cluster.create("records", partitions=plan.partitions)
@@ -279,18 +294,36 @@ async def measure(directory, plan, on_progress=lambda line: None):
         async with in_background(load.run()):
             await asyncio.sleep(LIMITS_S[HEALTHY])
             await disasters.run()
-    losses = []
-    for number, kill in enumerate(disasters.kills):
-        if plan.partitions <= MAX_PARTITIONS_WITH_BROKER:
-            place = directory / f"restore-{number}"
-            place.mkdir()
-            restored = await restore(place, kill.bucket, cluster.cluster_id)
-        else:
-            restored = await restore_objects(kill.bucket, cluster.cluster_id, now_ms(cluster))
-        loss = load.loss_of(kill, restored)
-        on_progress(f"{loss.phase}: lost {loss.seconds:.1f} s, kept {loss.kept_count:,} records and commits")
-        losses.append(loss)
+        return Run(load, disasters.kills, cluster.cluster_id, now_ms(cluster))
+
+
+async def losses_through_broker(directory, plan, on_progress=lambda line: None):
+    """Run the phases, and return the loss of each kill as a restored broker shows it."""
+    run, losses = await run_phases(directory, plan, on_progress), []
+    for number, kill in enumerate(run.kills):
+        place = directory / f"restore-{number}"
+        place.mkdir()
+        losses.append(run.load.loss_of(kill, await restore(place, kill.bucket, run.cluster_id)))
+        on_progress(str(losses[-1]))
     return losses
+
+
+def losses_in_objects(run, on_progress):
+    """Return the loss of each kill as the restored objects show it. Forked processes share the work."""
+    global _forked_run
+    _forked_run, losses = run, []
+    gc.freeze()  # The processes must not finalize the killed brokers' tasks.
+    with multiprocessing.get_context("fork").Pool() as pool:
+        for loss in pool.imap(_loss_in_objects, range(len(run.kills))):
+            on_progress(str(loss))
+            losses.append(loss)
+    return losses
+
+
+def _loss_in_objects(number):
+    run, kill = _forked_run, _forked_run.kills[number]
+    restored = simulate(lambda _: restore_objects(kill.bucket, run.cluster_id, run.ended_ms), VirtualLoop())
+    return run.load.loss_of(kill, restored)
 
 
 def main():
@@ -305,7 +338,12 @@ def main():
     logging.disable(logging.WARNING)  # The outage causes thousands of warnings.
     loop, show = VirtualLoop(limit_s=86_400), partial(print, flush=True)
     with tempfile.TemporaryDirectory() as directory:
-        losses = simulate(lambda _: measure(Path(directory), plan, show), loop)
+        if plan.partitions <= MAX_PARTITIONS_WITH_BROKER:
+            losses = simulate(lambda _: losses_through_broker(Path(directory), plan, show), loop)
+        else:
+            losses = losses_in_objects(
+                simulate(lambda _: run_phases(Path(directory), plan, show), loop), show
+            )
     assert not loop.failures, loop.failures
     for phase, limit_s in LIMITS_S.items():
         seconds = [loss.seconds for loss in losses if loss.phase == phase]
