@@ -1,7 +1,7 @@
 """Lose a cluster with tails under load, and measure the loss: `python -m tests.crash.tail_run --rounds 5`.
 
 Three brokers have the intervals of production.yaml, and run the clients of `tail_load` and the bank of `point_load`. Each
-round kills everything at a random moment after the first restore point, and deletes the volumes and the cluster store. The
+round kills everything at a random moment after the first tail, and deletes the volumes and the cluster store. The
 cluster that is restored to `Point` is the next round's victim.
 
 The *seconds lost* run from the oldest acknowledgement that is missing after the restore to the kill. The exit status is 1
@@ -32,7 +32,7 @@ from tests.real.waiting import wait_for
 
 MAX_LOST_S = 15
 LIFETIME_RANGE_S = (20, 35)
-"""How long a cluster runs after its first point. It exceeds `MAX_LOST_S`, so the point alone cannot pass."""
+"""How long a cluster runs after its first tail. It exceeds `MAX_LOST_S`, so that tail alone cannot pass."""
 TRANSACTION = "transaction"
 _RELEVANT_LINE = re.compile(r"warning|error|restore point|\btails?\b", re.IGNORECASE)
 _MAX_LOG_LINES = 12
@@ -74,7 +74,7 @@ class Rig:
             created.result()
 
     def lose(self, cluster: DevCluster, lifetime_s: float) -> Loss:
-        """Run the load for this time after the first point, and lose the cluster."""
+        """Run the load for this time after the first tail, and lose the cluster."""
         bank_journal = self._work / "bank"
         for journal in (self._journal, bank_journal):
             journal.unlink(missing_ok=True)
@@ -83,7 +83,9 @@ class Rig:
             link.unlink(missing_ok=True)
             link.hardlink_to(log)
         with tail_load.clients(cluster.bootstrap, self._journal, self._options.partitions):
-            wait_for(lambda: any(self._bucket.glob("*/points/*.point")), cluster.tail, interval_s=0.5)
+            # Tails begin after the first point that covers all partitions, which a restored cluster may have to repeat.
+            awaited = "*/tails/*.tail" if self._options.tail_interval else "*/points/*.point"
+            wait_for(lambda: any(self._bucket.glob(awaited)), cluster.tail, interval_s=0.5)
             return lose(cluster, bank_journal, lifetime_s)
 
     def logged_problems(self) -> list[str]:
