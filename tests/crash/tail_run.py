@@ -83,9 +83,10 @@ class Rig:
             link.unlink(missing_ok=True)
             link.hardlink_to(log)
         with tail_load.clients(cluster.bootstrap, self._journal, self._options.partitions):
+            wait_for(lambda: any(self._bucket.glob("*/points/*.point")), cluster.tail, interval_s=0.5)
             # Tails begin after the first point that covers all partitions, which a restored cluster may have to repeat.
-            awaited = "*/tails/*.tail" if self._options.tail_interval else "*/points/*.point"
-            wait_for(lambda: any(self._bucket.glob(awaited)), cluster.tail, interval_s=0.5)
+            if self._options.tail_interval:
+                wait_for(lambda: any(self._bucket.glob("*/tails/*.tail")), cluster.tail, interval_s=0.5)
             return lose(cluster, bank_journal, lifetime_s)
 
     def logged_problems(self) -> list[str]:
