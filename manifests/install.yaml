@@ -5835,9 +5835,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5859,9 +5859,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
@@ -5878,9 +5878,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
 data:
   strandline.json: |
     {
@@ -6304,9 +6304,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6387,9 +6387,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6413,9 +6413,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6442,9 +6442,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6468,9 +6468,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.6.0"
+    helm.sh/chart: "strandline-0.7.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-1"
 spec:
@@ -6493,9 +6493,9 @@ spec:
         app.kubernetes.io/component: operator
         strandline.io/release: strandline
         app.kubernetes.io/part-of: strandline
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: "strandline-0.6.0"
+        helm.sh/chart: "strandline-0.7.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
@@ -6511,14 +6511,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "ghcr.io/strandline/strandline:0.6.0"
+          image: "ghcr.io/strandline/strandline:0.7.0"
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
             - name: DEPLOYMENT_NAME
               value: strandline-operator
             - name: STRANDLINE_OPERATOR_IMAGE
-              value: "ghcr.io/strandline/strandline:0.6.0"
+              value: "ghcr.io/strandline/strandline:0.7.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS

@@ -1,4 +1,4 @@
-# Publishes the images (amd64 and arm64), the chart and the wheels when a tag such as v0.6.0 is pushed.
+# Publishes the images (amd64 and arm64), the chart and the wheels when a tag such as v0.7.0 is pushed.
 name: release
 on:
   push:

@@ -43,7 +43,7 @@ spec:
           automountServiceAccountToken: false
           containers:
             - name: verify
-              image: strandline:0.6.0 # replace it with the brokers' image
+              image: strandline:0.7.0 # replace it with the brokers' image
               # --deep also reads every record. --cluster=ID leaves out other clusters under the prefix.
               command: [strandline, tier, verify, --as-of=1h]
               env:
