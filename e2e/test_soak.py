@@ -1,6 +1,7 @@
 """The production Cluster, with its own intervals and 300 active partitions, runs for hours without an incident.
 
     E2E_SOAK_MINUTES   the duration after the warm-up; without it, this module is not collected
+    E2E_OLD_CLUSTER    not empty: the coordinators' logs are those of a week-old cluster
 
 The tests judge one shared run. `python -m e2e.soak` summarizes and plots its recording.
 """
@@ -19,6 +20,7 @@ from e2e.demo import READY_S, Demo
 from e2e.kube import Kube, wait_for
 from e2e.live.applications import ROLES, Applications, Workload
 from e2e.live.cluster import NEAREST_BROKER, own_installation, wait_until_stable
+from e2e.live.old_logs import write_old_logs
 from e2e.names import SYSTEM
 from e2e.production import CLUSTER, HOME, ZONE, follow_guide
 from e2e.prometheus import monitoring
@@ -57,6 +59,8 @@ def soak(kube: Kube, bucket: dict[str, str], tmp_path_factory: pytest.TempPathFa
     with own_installation(kube):
         installation.install_image(kube, kube.environment.image)
         follow_guide(kube, bucket, folder, keep_placement=True)
+        if os.environ.get("E2E_OLD_CLUSTER"):
+            write_old_logs(cluster)
         point_interval_ms = cluster.cluster()["spec"]["brokerConfig"]["tiering_restore_point_interval_ms"]
         recorder = Recorder(RECORDINGS / time.strftime("%Y%m%d-%H%M%S", time.gmtime()))
         with recording_changes(kube, recorder):
