@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.coordinator.activity import ActivityWatcher
-from strandline_broker.coordinator.leadership_proof import confirm_leadership
+from strandline_broker.coordinator.leadership_proof import confirm_leadership, send_early_replies
 from strandline_broker.coordinator.loading import OffsetAlignments, SnapshotSource
 from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
@@ -272,6 +272,8 @@ class GroupCoordinator:
 
     def expire(self) -> None:
         """Time out requests that wait for a commit, and recount memory use. Call this a few times per second."""
+        for slot in self._runtime.active_slots():
+            send_early_replies(slot)  # first, because their record may be past its deadline
         self._runtime.expire()
         self._limits.count([slot.machine for slot in self._runtime.active_slots()])
 

@@ -10,20 +10,26 @@ fetching from this broker. The *proof* is therefore a record that was appended a
 
 An ordinary offset commit can be that record. A request appends a record of its own only when all others are confirmed, so
 the waiting requests share one record.
+
+The heartbeats of consumer groups and share groups use the same proof, but accept a record from the last few seconds
+(`GroupShard._reply_when_confirmed`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.coordinator.slot import Phase
+from strandline_broker.replica.partition import Marker
 from strandline_broker.seams.waiting import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.coordinator.slot import M, Slot
+    from strandline_broker.group.outbox import Append
+    from strandline_broker.group.shard import GroupShard
     from strandline_broker.replica.partition import Partition
 
 PROOF_TIMEOUT_S: Final = 5.0
@@ -74,6 +80,18 @@ async def confirm_leadership(slot: Slot[M], append_record: Callable[[], None]) -
                 return True
         await _wait_for_high_watermark(partition)
     return False
+
+
+def send_early_replies(slot: Slot[GroupShard]) -> None:
+    """Respond to the heartbeats that wait only for a proof, if their record is confirmed but not committed yet."""
+    for batch in slot.appends:
+        if isinstance(batch.token, Marker):
+            continue
+        replies = cast("Append", batch.token).early_replies
+        if replies and _is_confirmed(slot.partition, batch.base_offset):
+            for ticket, body in replies:
+                ticket.respond(body)
+            replies.clear()
 
 
 async def _wait_for_high_watermark(partition: Partition) -> None:

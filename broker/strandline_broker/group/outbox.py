@@ -107,6 +107,10 @@ class Append:
     on_committed: list[OnCommitted] = field(default_factory=list)
     on_failed: list[OnFailed] = field(default_factory=list)
     """The callbacks for a failed append. They run after `undo`, and receive the error as `response_error` has mapped it."""
+    changed_group_ids: set[str] = field(default_factory=set)
+    """The groups whose members, epochs or assignments these records change before their commit."""
+    early_replies: list[tuple[Ticket, Body]] = field(default_factory=list)
+    """Those `replies` that do not depend on uncommitted records, and wait only for a proof of leadership."""
 
     def add_reply(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
         """Respond with `body` once the records are committed, or with `failure(error)` if the append fails."""
@@ -184,6 +188,10 @@ class Outbox:
     def record(self, key: bytes, value: bytes | None) -> None:
         """Add a record to this input's batch. A `value` of None is a tombstone, which deletes the key."""
         self.effects.records.append((key, value))
+
+    def note_change(self, group_id: str) -> None:
+        """Report that this input changes a group in memory, so that its members must wait for the commit."""
+        self.append.changed_group_ids.add(group_id)
 
     def in_transaction(self, producer: ProducerEpoch) -> None:
         """Write this input's records in the open transaction of a producer."""

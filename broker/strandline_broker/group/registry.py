@@ -143,6 +143,7 @@ class GroupRegistry:
 
         The caller appends the records of the new group to the same batch. If that batch fails, the other group returns.
         """
+        out.note_change(group.group_id)
         previous = swap(self._groups, group.group_id, group)
         if previous is not None:
             previous.write_tombstones(out)

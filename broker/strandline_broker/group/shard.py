@@ -16,13 +16,14 @@ The shard keeps the ticket of a parked request, and responds during a later inpu
 
 Consumer groups and share groups change their state as soon as they append a record, before the record is committed. A
 failover could lose that state, so no member may learn of it yet. Their responses therefore wait for the shard's newest
-pending append, even if the request itself writes nothing.
+pending append, even if the request itself writes nothing. If a heartbeat's group has no uncommitted change, that append
+only has to prove the leadership.
 """
 
 from __future__ import annotations
 
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -42,7 +43,7 @@ from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.join_offsets import JoinOffsets
 from strandline_broker.group.losses import LossLedger, is_same_topic
-from strandline_broker.group.modern.group import ModernGroup
+from strandline_broker.group.modern.group import ModernGroup, recount
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
 from strandline_broker.group.outbox import Append, FailureBody, Outbox, response_error
@@ -88,8 +89,10 @@ _STEP_RECORDS = 500
 _STEP_GROUPS = 200
 #: Limit on the responses that wait for one append. It is reached only if clients keep retrying while nothing commits.
 _MAX_WAITING_REPLIES = 50_000
-#: The shard proves this many times per session timeout that it can still commit. See `_confirm_leadership`.
+#: The shard proves this many times per session timeout that it still leads. See `_reply_when_confirmed`.
 _CONFIRMATIONS_PER_SESSION = 3
+#: No such proof follows this many pending appends, because each stays in memory while a follower stalls.
+_MAX_UNCOMMITTED_APPENDS = 1_000
 
 
 class Observer(Protocol):
@@ -130,11 +133,13 @@ class GroupShard:
         self._timers = TimerTable()
         # The appends whose outcome is not known yet, oldest first.
         self._pending_appends: dict[Append, None] = {}
+        # For each group id, the number of pending appends that change the group.
+        self._uncommitted_changes: Counter[str] = Counter()
         # The ids of the groups that the running expiry sweep has not examined yet.
         self._to_sweep: deque[str] = deque()
         # The offsets of deleted topics that still need a tombstone.
         self._keys_of_deleted_topics: deque[OffsetKey] = deque()
-        # When the shard last proved, or began to prove, that it can commit. See `_confirm_leadership`.
+        # When the shard last proved, or began to prove, that it still leads. See `_reply_when_confirmed`.
         self._leadership_confirmed_ms = 0
         self._observer: Observer | None = None
 
@@ -248,6 +253,7 @@ class GroupShard:
         self._offsets = OffsetStore()
         self._timers.clear()
         self._pending_appends.clear()
+        self._uncommitted_changes.clear()
         self._to_sweep.clear()
         self._keys_of_deleted_topics.clear()
         return tickets
@@ -278,34 +284,47 @@ class GroupShard:
             out.abort(error.code)
             out.reply(ticket, requests.consumer_heartbeat_error(error.code, error.message))
             return self._finish(out)
-        has_written_confirmation = self._confirm_leadership(group_id, out)
-        if has_written_confirmation:
+        if out.effects.records or group_id in self._uncommitted_changes:
+            self._reply_when_durable(ticket, body, requests.consumer_heartbeat_error, out)
+        else:
+            self._reply_when_confirmed(ticket, group_id, body, out)
+        return self._finish(out)
+
+    def _reply_when_confirmed(self, ticket: Ticket, group_id: str, body: Body, out: Outbox) -> None:
+        """Respond to a heartbeat whose group has only committed state, once a recent record proves the leadership.
+
+        A coordinator that is cut off from the cluster store does not learn that another broker has replaced it. Without a
+        write, it would keep answering heartbeats while the members' sessions expire on the new coordinator. So the shard
+        appends a record that changes nothing if it has not written for a while. The followers of a replaced coordinator
+        never fetch that record. The heartbeats then time out, and the members look for the new coordinator in time.
+
+        The proof can come before the commit (`coordinator.leadership_proof`), so one stalled follower stops no member.
+        """
+        group = self._groups.get(group_id)
+        append = next(reversed(self._pending_appends), None)
+        failure: FailureBody = requests.consumer_heartbeat_error
+        if isinstance(group, ModernGroup) and self._is_confirmation_due(group, append, out.now_ms):
+            if len(self._pending_appends) >= _MAX_UNCOMMITTED_APPENDS:
+                out.reply(ticket, failure(ErrorCode.COORDINATOR_NOT_AVAILABLE))
+                return
+            self._leadership_confirmed_ms = out.now_ms
+            group.rewrite_epoch(out)
             # The heartbeat also succeeds if the append fails. A full disk or a small ISR rejects the record at once, which
             # does not mean that another broker has become the coordinator.
             out.reply_when_committed(ticket, body, lambda _: body)
-        else:
-            self._reply_when_durable(ticket, body, requests.consumer_heartbeat_error, out)
-        return self._finish(out)
+            out.append.early_replies.append((ticket, body))
+            return
+        if append is not None and len(append.tickets) < _MAX_WAITING_REPLIES:
+            append.early_replies.append((ticket, body))
+        self._reply_when_durable(ticket, body, failure, out)
 
-    def _confirm_leadership(self, group_id: str, out: Outbox) -> bool:
-        """Append a record that changes nothing if the shard has not written for a while. Return whether it did.
-
-        A coordinator that is cut off from the cluster store does not learn that another broker has replaced it. Without a
-        write, it would keep answering heartbeats while the members' sessions expire on the new coordinator. But its
-        followers now fetch from the new coordinator, so this record never commits. The heartbeats that wait for the record
-        time out, and the members look for the new coordinator in time.
-        """
-        group = self._groups.get(group_id)
-        # Any other append serves the same purpose, because the heartbeat will wait for it.
-        if out.effects.records or self._pending_appends or not isinstance(group, ModernGroup):
-            return False
+    def _is_confirmation_due(self, group: ModernGroup[Any], newest: Append | None, now_ms: int) -> bool:
+        """Return whether the last proof of leadership and the `newest` pending append are both too old for a group."""
         interval_ms = group.session_timeout_ms(self.config) // _CONFIRMATIONS_PER_SESSION
-        # The absolute value keeps a clock that was set back from suspending the confirmations.
-        if abs(out.now_ms - self._leadership_confirmed_ms) < interval_ms:
+        # The absolute values keep a clock that was set back from suspending the confirmations.
+        if newest is not None and abs(now_ms - newest.started_ms) < interval_ms:
             return False
-        self._leadership_confirmed_ms = out.now_ms
-        group.rewrite_epoch(out)
-        return True
+        return abs(now_ms - self._leadership_confirmed_ms) >= interval_ms
 
     def _reply_when_durable(self, ticket: Ticket, body: Body, failure: FailureBody, out: Outbox) -> None:
         """Respond once the records of this input and of all earlier inputs are committed."""
@@ -800,7 +819,7 @@ class GroupShard:
         out = self._outbox(now_ms)
         # The token is the `Append` that `_finish` registered. It is unknown if the shard was unloaded since.
         if isinstance(token, Append) and token in self._pending_appends:
-            del self._pending_appends[token]
+            self._remove_pending(token)
             self._leadership_confirmed_ms = token.started_ms
             self._offsets.committed_changes(token.offsets, token.transaction, token.committer)
             for key, (_, value) in token.offsets:
@@ -820,7 +839,7 @@ class GroupShard:
             # Undoing restores earlier values, which is correct only if no later input has built on the change.
             if token.undo and token is not next(reversed(self._pending_appends)):
                 raise RuntimeError("a change of a group failed after later records were appended")
-            del self._pending_appends[token]
+            self._remove_pending(token)
             self._offsets.failed_changes(token.offsets)
             error = response_error(error)
             for ticket, failure in token.tickets:
@@ -927,6 +946,11 @@ class GroupShard:
         if self._keys_of_deleted_topics:
             out.arm(DELETED_TOPICS, 0)
 
+    def _remove_pending(self, append: Append) -> None:
+        del self._pending_appends[append]
+        if append.changed_group_ids:
+            recount(self._uncommitted_changes, removed=append.changed_group_ids, added=())
+
     # -- outboxes ------------------------------------------------------------------------------------------------
 
     def _outbox(self, now_ms: int) -> Outbox:
@@ -942,4 +966,6 @@ class GroupShard:
         effects, append = out.finish()
         if append is not None:
             self._pending_appends[append] = None
+            if append.changed_group_ids:
+                self._uncommitted_changes.update(append.changed_group_ids)
         return effects

@@ -22,6 +22,7 @@ from strandline_broker.api import group_descriptions
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.coordinator import groups
 from strandline_broker.errors import ErrorCode
+from strandline_broker.group import shard
 from strandline_broker.monitoring.group_lag import GroupLag, GroupLags
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
@@ -255,3 +256,52 @@ async def test_a_coordinator_that_has_a_successor_stops_before_the_partition_has
         assert code in (ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.UNKNOWN_MEMBER_ID)
         assert rows(await member.commit(client, {0: 9})) == [(0, ErrorCode.UNKNOWN_MEMBER_ID)]
         assert await committed(client) == {}
+
+
+async def stall_follower(three, stores, broker):
+    """Kill one follower while the cluster store is unavailable, so that it stays in the ISR."""
+    await until(lambda: broker.groups.offsets_partition("g").isr_size == 3)
+    await three.made.stop_controller()
+    for store in stores:
+        store.cut_off()
+    await three.crash(min(three.brokers.keys() - {broker.config.broker_id}), seen=False)
+
+
+async def test_members_keep_their_partitions_while_a_follower_and_the_cluster_store_are_down(tmp_path):
+    async with three_brokers(tmp_path) as (three, stores, broker, client, member):
+        await stall_follower(three, stores, broker)
+        partition_of = broker.groups.partition_of
+        neighbour = next(name for name in "hijklmn" if partition_of(name) == partition_of("g"))
+        for _ in range(2):
+            for _ in range(10):
+                await asyncio.sleep(1)
+                await asyncio.wait_for(member.beat(client), 1)
+            # Neither a commit nor a change of another group affects the member.
+            assert rows(await member.commit(client, {0: 1})) == [(0, ErrorCode.COORDINATOR_NOT_AVAILABLE)]
+            await member.beat(client)
+            joining = ConsumerMember("b", group=neighbour)
+            assert (await joining.send(client)).error_code is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert member.partitions == [0]
+
+
+async def test_a_stalled_follower_lets_no_member_learn_of_an_uncommitted_change(tmp_path):
+    async with three_brokers(tmp_path) as (three, stores, broker, client, _):
+        await stall_follower(three, stores, broker)
+        joining = ConsumerMember("b")
+        for _ in range(12):  # Each retry finds the member in memory, and writes nothing.
+            assert (await joining.send(client)).error_code is ErrorCode.COORDINATOR_NOT_AVAILABLE
+            await asyncio.sleep(0.5)
+
+
+@pytest.mark.parametrize("cause", ["second follower", "too many appends"])
+async def test_heartbeats_fail_once_a_stalled_coordinator_lacks_a_recent_proof(tmp_path, monkeypatch, cause):
+    async with three_brokers(tmp_path) as (three, stores, broker, client, member):
+        await stall_follower(three, stores, broker)
+        await asyncio.sleep(3)
+        await member.beat(client)
+        if cause == "second follower":
+            await three.crash(min(three.brokers.keys() - {broker.config.broker_id}), seen=False)
+        else:
+            monkeypatch.setattr(shard, "_MAX_UNCOMMITTED_APPENDS", 1)
+        await asyncio.sleep(3)
+        assert (await member.send(client)).error_code is ErrorCode.COORDINATOR_NOT_AVAILABLE

@@ -208,6 +208,7 @@ class ModernGroup(ABC, Generic[M]):
     def write(self, part: Part, name: str, value: Any, out: Outbox) -> None:
         """Add a record to `out`, and apply it at once. If the append fails later, the change is undone."""
         out.record(*self.encode(part, name, value))
+        out.note_change(self.group_id)
         previous = self.apply(part, name, value)
 
         def undo() -> None:
