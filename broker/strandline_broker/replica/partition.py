@@ -563,14 +563,23 @@ class Partition:
 
         During that wait, duplicates cannot be detected, so a batch with a producer id raises
         KafkaError(KAFKA_STORAGE_ERROR). Other batches pass. The period does not start, so the next batch is checked here
-        too.
+        too. The same holds for a batch that `_check_comparison` rejects.
         """
+        self._check_comparison()
         if not self.log.awaits_repair:
             self._gap_grace_since_ms = now_ms
         elif len(records) >= HEADER_SIZE and read_header(records).producer_id >= 0:
             raise KafkaError(
                 ErrorCode.KAFKA_STORAGE_ERROR,
                 "the leader is repairing batches that it needs to detect duplicates",
+            )
+
+    def _check_comparison(self) -> None:
+        """Raise KafkaError(NOT_LEADER_OR_FOLLOWER) while an append could take an offset that the bucket already has."""
+        if self.tier is not None and self.tier.awaits_comparison:
+            raise KafkaError(
+                ErrorCode.NOT_LEADER_OR_FOLLOWER,
+                "the leader is still comparing this partition with the bucket",
             )
 
     def append_mirrored(
@@ -582,6 +591,7 @@ class Partition:
         """
         if not self.is_leader or self.alignment is _ALIGNING_LOG or self.isr_size < self.min_isr:
             self._reject_append()
+        self._check_comparison()
         self.log.now_ms = now_ms
         self.log.append_follower(records, self.leader_epoch, gaps_below=0)
         self.bytes_in += len(records)
@@ -649,6 +659,7 @@ class Partition:
         """
         if not self.is_leader or self.alignment is _ALIGNING_LOG or self.isr_size < self.min_isr:
             self._reject_append()
+        self._check_comparison()
         is_mirrored = marker.producer_id >= MIRRORED_PRODUCER_BIT
         if self.log.config.is_following and is_mirrored:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)

@@ -59,6 +59,7 @@ class PartitionTier:
         "_probe",
         "_seal_offset",
         "admit_added_replica",
+        "awaits_comparison",
         "follower_starts",
         "frozen_at",
         "lost_until",
@@ -112,6 +113,8 @@ class PartitionTier:
         """While leading: returns the offset from which uploads still need the tombstones and markers."""
         self.renewal: Renewal | None = None
         """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
+        self.awaits_comparison = False
+        """While leading: whether appends wait until the log is compared with the manifest, as after a takeover."""
         self.follower_starts: dict[int, int] = {}
         """While leading: the local start of each follower that has reported it, because of a guarded range or a move."""
         self.successor: int | None = None
@@ -173,6 +176,7 @@ class PartitionTier:
         self.admit_added_replica = None
         self.removal_limit = None
         self.renewal = None
+        self.awaits_comparison = False
         self.follower_starts = {}
         self.successor = None
 

@@ -310,6 +310,7 @@ class Archiver:
         self.tier.admit_added_replica = self._move_check.admit
         self.tier.removal_limit = self._removal_limit
         self.tier.require_checks()
+        self._foreign.delay_appends_after_takeover(self.state)
         # This broker may have led the previous epoch too.
         self.problems.clear(Kind.OBJECT_DAMAGED, (self.keys.topic_id, self.keys.partition))
         self._start_effects(effects)

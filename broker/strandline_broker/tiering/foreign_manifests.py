@@ -7,6 +7,7 @@ nothing until an administrator decides. In a *takeover*, the administrator decla
 1. `records_differ` examines each manifest before the protocol sees it.
 2. `serve_offloaded_if_blocked` keeps the *offloaded* records readable, which exist only in the bucket.
 3. After a takeover, `begin_replacement` lets the archiver replace the manifest with one of only the offloaded records.
+4. `delay_appends_after_takeover` keeps a log that is only shorter than the manifest from diverging before step 1.
 
 The module `divergence` has the comparisons and the search for offloaded records. See docs/design/newer-bucket.md.
 """
@@ -21,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.replica.remote import RemoteCorrupt
 from strandline_broker.replica.tier import Renewal
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering.archiver_tasks import ArchiverTasks
 from strandline_broker.tiering.divergence import has_reused_offsets, last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.effect_retries import new_backoff
@@ -40,6 +42,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+MAX_COMPARISON_WAIT_S = 30.0
+"""How long appends wait for the manifest after a takeover, so that an outage of the bucket does not stop producers."""
 _RELOAD_DELAY_S = 5.0
 """Limits how often failed reads make a leader without a manifest search for its offloaded records."""
 
@@ -74,6 +78,8 @@ class ForeignManifests:
         self._distrusts_epochs = distrusts_epochs
         # Whether the protocol has adopted a manifest. Consumers then read through that manifest.
         self._has_adopted = False
+        # Set once the protocol has examined the bucket, unless the log must first take further records from there.
+        self._has_compared = asyncio.Event()
         # The offset below which an administrator has given up the records while the protocol was stuck.
         self._abandoned_below = 0
         # The earliest time at which `_serve_offloaded` starts. It is infinite after a start, until an object is missing.
@@ -87,6 +93,9 @@ class ForeignManifests:
         self._abandoned_below = state.abandoned_below
         if state.phase is ArchiverPhase.READY:
             self._has_adopted = True
+        is_loaded = state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK)
+        if is_loaded and state.mismatch is not Mismatch.BEHIND:
+            self._has_compared.set()
 
     # -- detecting a divergence ----------------------------------------------------------------------------------------
 
@@ -151,6 +160,26 @@ class ForeignManifests:
         """Whether the other cluster of an accepted takeover may have written in this epoch. Scrubs keep its objects."""
         takeover_epoch = self._ownership.takeover_epoch
         return epoch < takeover_epoch and takeover_epoch <= self._leader_epoch
+
+    def delay_appends_after_takeover(self, state: ArchiverState) -> None:
+        """Reject appends until the comparison with the manifest, if the log has no record from after the last takeover.
+
+        Such a log may come from a backup, and its last leader may have failed before it took the bucket's newer records.
+        An append would make the log diverge, and the takeover would then replace those records.
+        """
+        takeover_epoch = self._ownership.takeover_epoch
+        follows_takeover = 0 < takeover_epoch <= self._leader_epoch
+        if not follows_takeover or self._ownership.was_displaced or state.recovering:
+            return
+        log = self._partition.log
+        if not any(epoch >= takeover_epoch and start < log.end_offset for epoch, start in log.epochs.entries):
+            self._tier.awaits_comparison = True
+            self._tasks.spawn(self._admit_appends_after_comparison())
+
+    async def _admit_appends_after_comparison(self) -> None:
+        await wait_for_event(self._has_compared, MAX_COMPARISON_WAIT_S)
+        if not self._tasks.has_ended:
+            self._tier.awaits_comparison = False
 
     def begin_replacement(self, state: ArchiverState) -> bool:
         """Return whether the caller must replace a diverging manifest now, and record that attempt."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from functools import partial
 from uuid import UUID
 
@@ -18,7 +19,7 @@ from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_run import run_on_virtual_time
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.tiering import archiver, stamps
+from strandline_broker.tiering import archiver, foreign_manifests, stamps
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.model import CLUSTER_STATE
 from strandline_tiered.formats.keys import TopicKeys
@@ -90,6 +91,64 @@ async def test_an_old_backup_only_reads_until_it_is_accepted_and_then_gains_the_
         assert await restored.values() == [*OLD, b"new", b"retried"]
         assert await restored.flush()
         assert not restored.advice()
+
+
+class SlowPartition:
+    """A fault plan that delays each request for an object of the topic."""
+
+    def draw(self, operation, key):
+        return Fault(Kind.SLOW, 1.0) if f"/{TOPIC}-" in key else None
+
+
+@contextlib.asynccontextmanager
+async def interrupted_takeover(directory, brokers):
+    """Yield a restored cluster and its bucket. The leader has crashed after the takeover, and before its comparison."""
+    bucket = MemoryStore()
+    async with site(directory, bucket, brokers=brokers) as original:
+        backup = await backup_of(original)
+        assert await original.produce(b"new") == OK
+        assert await original.flush()
+    faulty = FaultyStore(bucket, None)
+    async with site(directory, faulty, brokers=brokers, backup=backup) as restored:
+        leader = restored.leader()
+        faulty.plan = SlowPartition()
+        accepting = asyncio.create_task(restored.accept(restored.advice()))
+        followers = [broker for broker in restored.brokers.values() if broker is not leader]
+        await until(lambda: not restored.advice() and not any(map(is_rejecting, followers)))
+        await asyncio.sleep(0.5)
+        assert restored.partition(leader.config.broker_id).log.end_offset == len(OLD)
+        accepting.cancel()
+        await restored.crash(leader.config.broker_id)
+        if not followers:
+            await restored.start(leader.config.broker_id)
+        yield restored, faulty
+
+
+def is_rejecting(broker):
+    return broker.disk_watch.pressure.is_rejecting
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+async def test_a_leader_that_is_elected_during_a_takeover_keeps_the_newer_records(tmp_path, brokers):
+    async with interrupted_takeover(tmp_path, brokers) as (restored, _):
+        async with asyncio.timeout(60):
+            while await restored.produce(b"retried") != OK:
+                await asyncio.sleep(0.2)
+        await asyncio.sleep(SETTLE_S)
+        assert await restored.values() == [*OLD, b"new", b"retried"]
+
+
+async def test_a_leader_after_a_takeover_does_not_wait_long_for_an_unavailable_bucket(tmp_path):
+    async with interrupted_takeover(tmp_path, 1) as (restored, faulty):
+        faulty.plan = Away()
+        assert await restored.produce(b"early") == {ErrorCode.NOT_LEADER_OR_FOLLOWER}
+        await asyncio.sleep(foreign_manifests.MAX_COMPARISON_WAIT_S + 1)
+        assert await restored.produce(b"first") == OK
+        await restored.crash(0)
+        await restored.start(0)
+        assert await restored.produce(b"second") == OK, (
+            "a log with a record of its own has nothing to wait for"
+        )
 
 
 async def test_the_records_of_an_old_backup_do_not_expire_before_the_acceptance(tmp_path):
