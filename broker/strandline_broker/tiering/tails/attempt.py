@@ -10,7 +10,12 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.tiering.points.attempt import FOLLOWING, JUST_CREATED, BaseAttempt
+from strandline_broker.tiering.points.attempt import (
+    FOLLOWING,
+    JUST_CREATED,
+    BaseAttempt,
+    BlockedDeletionError,
+)
 from strandline_broker.tiering.points.messages import (
     AttemptError,
     ChainEndedError,
@@ -19,7 +24,7 @@ from strandline_broker.tiering.points.messages import (
     Response,
     Step,
 )
-from strandline_broker.tiering.tails.leaders import may_skip_list
+from strandline_broker.tiering.tails.leaders import may_skip_list, registered_brokers
 from strandline_broker.tiering.tails.live_chain import TOO_LARGE
 from strandline_tiered.formats.restore_point import OPTED_OUT
 from strandline_tiered.tails.tail import BatchesRef, StoredTail, TailHead
@@ -53,10 +58,12 @@ class TailAttempt(BaseAttempt):
         *,
         digests: LeaderDigests,
         covers_hidden: bool,
+        yields_to_deletion: bool,
         on_uploading: Callable[[], None],
     ) -> None:
         """Without `covers_hidden`, all hidden topics are left out, so that none can fail the attempt.
 
+        With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
         `on_uploading` is called about once a second while brokers upload. It may raise AttemptError.
         """
         super().__init__(name, links, view, chain.start.topics)
@@ -70,7 +77,9 @@ class TailAttempt(BaseAttempt):
         left_out_ids = {topic_id for topic_id, _ in self._left_out}
         self._omitted_hidden_ids = self._hidden_ids & left_out_ids if covers_hidden else self._hidden_ids
         self._purged_ids = view.purged_ids
+        self._registered_brokers = registered_brokers(view)
         self._digests = digests
+        self._yields_to_deletion = yields_to_deletion
         self._on_uploading = on_uploading
         self._released_digests: dict[int, str] = {}
         self._object_sizes: dict[int, tuple[int, ...]] = {}
@@ -130,16 +139,27 @@ class TailAttempt(BaseAttempt):
                 raise ChainEndedError(response.error)
 
     async def _verify(self) -> None:
-        """List the PartitionSets only if the brokers' digests cannot rule out a new leader."""
+        """List the PartitionSets only if the brokers' digests cannot rule out a new leader or a new topic."""
         slices = self._slices.values()
         states = [state for part in slices for state, _ in part.groups]
         replica_brokers = {broker_id for state in states for broker_id in state.replicas}
-        # A broker that is in no ISR is probably unavailable, so a request to it would only cost time.
+        # A broker without replicas may have got a new topic that no other view shows yet.
+        needed_brokers = replica_brokers | self._registered_brokers
+        # A broker whose replicas are in no ISR is probably unavailable, so a request to it would only cost time.
         if replica_brokers <= {broker_id for state in states for broker_id in state.isr_ids}:
-            await self._request_digests(sorted(replica_brokers.difference(self.brokers)))
-        expected = await self._digests.of_slices(slices)
-        if not may_skip_list(expected, self._released_digests, replica_brokers):
+            await self._request_digests(sorted(needed_brokers.difference(self.brokers)))
+        expected = await self._digests.of(slices, self._registered_brokers)
+        if self._has_unknown_topic() or not may_skip_list(expected, self._released_digests, needed_brokers):
             await super()._verify()
+
+    def _has_unknown_topic(self) -> bool:
+        """Return whether a commit lacks its marker in a topic that the writer's view did not have.
+
+        A partition's leader can add it to a transaction before the coordinator's view has the topic.
+        """
+        return any(
+            topic_id not in self._names and topic_id not in self._purged_ids for topic_id, _ in self.uncovered
+        )
 
     async def _request_digests(self, brokers: Sequence[int]) -> None:
         """Add the digests of brokers that lead nothing. If one is missing, the list decides."""
@@ -153,8 +173,8 @@ class TailAttempt(BaseAttempt):
 
     def _on_collected(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():
-            if response.blocks_deletion:
-                raise AttemptError(f"it blocks a DeleteRecords request on broker {broker_id}")
+            if response.blocks_deletion and self._yields_to_deletion:
+                raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
         if any(response.is_pending for response in responses.values()):
             self._on_uploading()
 

@@ -3,6 +3,9 @@
 A deposed leader may not know of its successor, and would cut a log that lacks the newest records. But the successor is one
 of the replicas, and serves only after its own view has shown the election. If the views of all replicas still agree with
 the writer's after the cut, no successor has accepted a record. The brokers compare digests instead of whole views.
+
+The same holds for a new topic, whose leader can be any broker. A digest therefore includes the brokers that hold a Lease,
+and all of them must send one.
 """
 
 from __future__ import annotations
@@ -19,13 +22,18 @@ if TYPE_CHECKING:
     from strandline_cluster.views.view import ClusterView
 
 
-def may_skip_list(expected: str, digests: Mapping[int, str], replica_brokers: Collection[int]) -> bool:
+def may_skip_list(expected: str, digests: Mapping[int, str], needed_brokers: Collection[int]) -> bool:
     """Return whether the digests rule out a new leader.
 
     `expected` is the writer's digest from the start of the attempt. `digests` has those from Release, by broker id.
     """
-    has_every_replica = all(broker_id in digests for broker_id in replica_brokers)
-    return bool(expected) and has_every_replica and all(digest == expected for digest in digests.values())
+    has_every_broker = all(broker_id in digests for broker_id in needed_brokers)
+    return bool(expected) and has_every_broker and all(digest == expected for digest in digests.values())
+
+
+def registered_brokers(view: ClusterView) -> frozenset[int]:
+    """Return the brokers that hold their Leases, and so may be running."""
+    return frozenset(broker_id for broker_id, lease in view.leases.items() if lease.held)
 
 
 class LeaderDigests:
@@ -41,12 +49,11 @@ class LeaderDigests:
         view = self._view
         if view.is_frozen:
             return ""
-        return await self.of_slices(
-            part for part in view.partition_sets() if part.topic_id not in view.purged_ids
-        )
+        slices = (part for part in view.partition_sets() if part.topic_id not in view.purged_ids)
+        return await self.of(slices, registered_brokers(view))
 
-    async def of_slices(self, slices: Iterable[PartitionSet]) -> str:
-        """Return the digest of these slices, whatever their order."""
+    async def of(self, slices: Iterable[PartitionSet], broker_ids: frozenset[int]) -> str:
+        """Return the digest of these slices and registered brokers, whatever their order."""
         current: dict[str, tuple[PartitionSet, int]] = {}
         changed = []
         for part in slices:
@@ -58,7 +65,7 @@ class LeaderDigests:
         async for part in in_steps(changed):
             current[part.name] = part, _digest_of(part)
         self._known = current
-        return f"{sum(digest for _, digest in current.values()):x}"
+        return f"{sum(digest for _, digest in current.values()):x}/{sorted(broker_ids)}"
 
 
 def _digest_of(part: PartitionSet) -> int:

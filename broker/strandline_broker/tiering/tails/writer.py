@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.seams.waiting import wait_for_event
+from strandline_broker.tiering.points.attempt import BlockedDeletionError
 from strandline_broker.tiering.points.messages import AttemptError, ChainEndedError, ChainTooLargeError
 from strandline_broker.tiering.tails.attempt import TailAttempt
 from strandline_broker.tiering.tails.live_chain import LiveChain, Start
@@ -113,6 +114,8 @@ class _Term:
     """Whether the delays of commits postpone the next tail by more than `REPORT_AFTER_S`."""
     has_wasted_upload: bool = False
     """Whether the last attempt stored objects that belong to no tail."""
+    has_yielded_to_deletion: bool = False
+    """Whether an attempt since the last tail was abandoned for a DeleteRecords request."""
 
 
 class TailWriter:
@@ -302,6 +305,7 @@ class TailWriter:
         except (AttemptError, ObjectStoreError) as error:
             self._links.close()  # A connection may still owe a response.
             self._note_failure(term, str(error), began)
+            term.has_yielded_to_deletion |= isinstance(error, BlockedDeletionError)
             pause_s = self._backoff.next_s()
             if chain is not None and term.has_wasted_upload:
                 pause_s = max(pause_s, WASTEFUL_RETRY_SHARE * (began - chain.advanced_at))
@@ -381,6 +385,7 @@ class TailWriter:
                 chain,
                 digests=self._digests,
                 covers_hidden=not self._has_lasting_failure(term),
+                yields_to_deletion=not term.has_yielded_to_deletion,
                 on_uploading=check,
             )
             try:
@@ -394,7 +399,7 @@ class TailWriter:
         tail = attempt.result(taken_at_ms)
         self._check_chain(term, chain, tail.head.size)
         await put_verified(self._tiering.store, name.tail_key(self._tiering.cluster_id), (encode_tail(tail),))
-        term.has_wasted_upload = False
+        term.has_wasted_upload = term.has_yielded_to_deletion = False
         if term.chain is chain:
             chain.add(tail, taken_at)
             term.tail_at_ms, term.failure = taken_at_ms, ""
