@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 from tests.harness.brokers.in_process import eventually, now, until
 from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
+from tests.harness.restore.bootstrapping import site
 from tests.harness.tails.observing import (
     POINT_INTERVAL_S,
     TAIL_INTERVAL_S,
@@ -21,10 +22,12 @@ from tests.virtual.faulty_store import Kind
 
 from strandline_broker.server import registration
 from strandline_broker.tiering.points import writer
+from strandline_broker.tiering.points.frozen import FrozenPartitions
 from strandline_broker.tiering.points.messages import ChainEndedError, Step
-from strandline_broker.tiering.tails import live_chain, part
+from strandline_broker.tiering.tails import collection, live_chain, part
 from strandline_broker.tiering.tails.writer import DELAY_SHARE
 from strandline_broker.wire.batch import iter_batches
+from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET
 from strandline_operator.controller.bucket.flush import request_flush
 from strandline_tiered.formats.restore_point import load_newest_point
@@ -279,6 +282,26 @@ async def test_a_slow_tail_gives_way_to_delete_records(tmp_path, monkeypatch):
         assert 10 < now() - began < 20
 
 
+async def test_periodic_deletions_postpone_each_slow_tail_only_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(part, "MAX_BATCHES_BYTES", 200_000)
+    monkeypatch.setattr(part, "MAX_BLOCKED_DELETION_S", 0.5)
+    async with with_tails(tmp_path, RARE_POINTS_S, tiering_upload_max_bytes_per_second="200000") as cluster:
+        await cluster.create("t")
+        await becomes_fresh(cluster)
+        await cluster.write("t", *[b"x"] * 10, *[b"x" * 200_000] * 10)
+        deletions = []
+        for offset in range(1, 10):
+            deletions.append(asyncio.ensure_future(cluster.delete_records("t", offset)))
+            await asyncio.sleep(2.5)
+        assert 19 in await tailed_offsets(cluster)
+        await asyncio.gather(*deletions)
+
+        await cluster.write("t", *[b"x" * 200_000] * 10)
+        await asyncio.sleep(FRESH_S)
+        async with asyncio.timeout(4):
+            await cluster.delete_records("t", 10)
+
+
 async def test_tails_that_fail_at_their_last_object_waste_a_limited_multiple_of_the_backlog(tmp_path):
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await cluster.create("t")
@@ -305,6 +328,27 @@ async def test_turning_tails_and_points_off_uploads_the_records_before_it_delete
         await restart_without_tails(cluster)
         await until(lambda: not cluster.state.protects and not cluster.keys("/tails/"))
         assert any(b"<precious>" in cluster.memory.objects[key] for key in cluster.keys(".seg"))
+
+
+async def test_turning_points_off_keeps_the_tails_of_an_offline_partition_for_a_day(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "MAX_SETBACKS", 0)
+    async with with_tails(tmp_path, interval_s=None) as cluster:
+        three = cluster.three
+        await cluster.create("t", replicas=1)
+        await becomes_fresh(cluster)
+        await cluster.write("t", b"precious")
+        await asyncio.sleep(FRESH_S)
+        await three.crash((await leader_of(three, "t")).config.broker_id)
+        for broker_id in list(three.brokers):
+            await three.stop(broker_id)
+            settings = {"tiering_tail_interval_ms": "0", "tiering_scrub_interval_ms": "5000"}
+            broker = await three.start(broker_id, **settings)
+            await until(lambda: broker.tiering.store.ownership.may_remove_objects)  # noqa: B023 - used at once
+        await until(lambda: not cluster.state.protects)
+        await asyncio.sleep(6)
+        assert (await cluster.restore(target="Newest")).values("t") == [b"precious"]
+        three.made.machines.clock.jump_ms += collection.KEEP_MS
+        await until(lambda: not cluster.keys("/tails/"))
 
 
 async def test_a_chain_that_grows_too_large_stops_the_tails_and_says_so(tmp_path, monkeypatch):
@@ -343,6 +387,25 @@ async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
         assert cut_at[4] - cut_at[0] == pytest.approx(4 * TAIL_INTERVAL_S, abs=0.5)
         assert cut_at[7] - cut_at[6] == pytest.approx(pause_s / DELAY_SHARE, rel=0.1)
         assert "look for a slow broker" in cluster.state.tail_problem
+
+
+async def test_the_first_tail_follows_soon_after_the_last_leader_begins_to_serve(tmp_path, monkeypatch):
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        assert (await request_flush(cluster.store, "test", "now")).is_complete
+        bucket = cluster.lose()
+    bootstrap = {"fromBucket": "Required", "clusterId": str(cluster.cluster_id)}
+    async with site(tmp_path, bucket, bootstrap=bootstrap) as restored:
+        await restored.reaches("Completed")
+        serving_at, is_serving = now() + 7, FrozenPartitions._is_serving
+        monkeypatch.setattr(
+            FrozenPartitions, "_is_serving", lambda *arguments: now() > serving_at and is_serving(*arguments)
+        )
+        await restored.start_broker(tiering_tail_interval_ms="10000")
+        await until(lambda: points_of(restored.view.state).name)
+        assert not points_of(restored.view.state).uncovered_count
+        await until(lambda: points_of(restored.view.state).tail_at_ms)
+        assert 0 < now() - serving_at < 5
 
 
 async def test_tails_stop_while_an_older_broker_runs(tmp_path, monkeypatch):

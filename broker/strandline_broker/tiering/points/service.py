@@ -160,13 +160,14 @@ class RestorePoints:
         self.writer.request()
 
     async def _scrub_points(self) -> None:
-        """Periodically check that a restore could still use the newest point. Only the writer's check does anything."""
+        """Periodically check that a restore could still use the newest point. Only the writer does anything."""
         while True:
             await asyncio.sleep(self._scrub_interval_s)
             try:
                 await self.writer.verify()
+                await self.writer.delete_expired_tails()
             except ObjectStoreError as error:
-                logger.warning("the scrub cannot read the restore point: %s", error)
+                logger.warning("the scrub of the restore point and the tails has failed: %s", error)
 
     async def _renew_after_repairs(self) -> None:
         """Request a point after a repair in the bucket, because the newest point may name the lost object."""

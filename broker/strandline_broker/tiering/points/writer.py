@@ -104,6 +104,8 @@ RETRY_SHARE = 0.1
 LONGEST_RETRY_S = 30.0
 FLUSH_RETRY_S = 3.0
 """The pause after a setback while a flush waits. `MAX_SETBACKS` such pauses end before the flush counts as blocked."""
+FIRST_POINT_RETRY_S = 2.0
+"""The pause after a setback while tails wait for a cluster's first point. After a restore, leaders start one by one."""
 FIRST_INCOMPLETE_RETRY_S = 5.0
 """No tail follows a point with uncovered partitions. The next point then comes after this time, which doubles each time."""
 REPORT_AFTER_FAILURES = 3
@@ -170,6 +172,8 @@ class PointWriter:
         # The attempts since the last point that have failed, and those that lacked only some partitions.
         self._failures = 0
         self._setbacks = 0
+        # The monotonic time until which the attempts for a first point follow each other quickly, and must be complete.
+        self._retries_quickly_until = 0.0
         # Whether an attempt since the last point was abandoned for a DeleteRecords request.
         self._has_yielded_to_deletion = False
         # Why the last attempts produced no point. It is empty once a later attempt is uploading.
@@ -344,11 +348,8 @@ class PointWriter:
             logger.info(
                 "the restore point is postponed, because it would not cover all partitions: %s", error
             )
-            self._setbacks += 1
             self._problem = str(error)
-            if self._setbacks > MAX_SETBACKS and self._tails.is_flowing and not self._is_flush_waiting:
-                await self._hold_back(epoch, began + interval_s * PERIOD_SHARE)
-            return min(longest_retry_s, FLUSH_RETRY_S) if self._is_flush_waiting else longest_retry_s
+            return await self._note_setback(epoch, longest_retry_s, began + interval_s * PERIOD_SHARE)
         except _FAILURES as error:
             with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
                 await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
@@ -359,6 +360,30 @@ class PointWriter:
         self._backoff.reset()
         period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
         return min(began + period_s - self._clock.monotonic(), self._incomplete_retry_s)
+
+    async def _note_setback(self, epoch: int, longest_retry_s: float, next_point_at: float) -> float:
+        """Count a setback, and return the time until the retry."""
+        if not self._setbacks:
+            # The quick retries take as long as the usual ones, so a partition that stays offline delays the point no more.
+            self._retries_quickly_until = self._clock.monotonic() + MAX_SETBACKS * longest_retry_s
+        self._setbacks += 1
+        if self._is_flush_waiting:
+            return min(longest_retry_s, FLUSH_RETRY_S)
+        if self._is_retrying_quickly:
+            return min(longest_retry_s, FIRST_POINT_RETRY_S)
+        if self._setbacks > MAX_SETBACKS and self._tails.is_flowing:
+            await self._hold_back(epoch, next_point_at)
+        return longest_retry_s
+
+    @property
+    def _is_retrying_quickly(self) -> bool:
+        """Whether tails wait for a first point, and its setbacks have begun only recently."""
+        do_tails_wait = self._tails.may_start_chain and not points_of(self._view.state).name
+        return (
+            do_tails_wait
+            and not self._is_flush_waiting
+            and self._clock.monotonic() < self._retries_quickly_until
+        )
 
     async def _hold_back(self, epoch: int, until: float) -> None:
         """Publish a lasting setback, and let tails postpone the retry, which would upload all other partitions again."""
@@ -451,7 +476,7 @@ class PointWriter:
 
     def _must_keep_coverage(self, previous: Point) -> bool:
         """Whether the next point must cover every partition that the previous one covers."""
-        if self._setbacks < MAX_SETBACKS or self._is_terminating:
+        if self._setbacks < MAX_SETBACKS or self._is_retrying_quickly or self._is_terminating:
             return True
         # A smaller point would end the chain of tails, which covers all partitions.
         lifetime_left_ms = previous.expires_at_ms - self._clock.now_ms()
@@ -503,7 +528,14 @@ class PointWriter:
             await collect_points(self._tiering.store, self._tiering.cluster_id, name)
         await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
         logger.warning("the restore point is withdrawn, because %s", reason)
-        await self._delete_older_points(name, is_complete=not reason.startswith(POINTS_FAILED))
+        await self._delete_older_points(name, is_complete=False)
+
+    async def delete_expired_tails(self) -> None:
+        """Delete the tails that outlasted the last point, if points are off now. Raises ObjectStoreError."""
+        epoch, points = self._epoch(), points_of(self._view.state)
+        were_points_turned_off = bool(points.since_ms) and not points.protects and not self.interval_ms
+        if epoch is not None and were_points_turned_off:
+            await self._tail_collector.collect(self._order.next_name(epoch), is_complete=False)
 
     async def verify(self) -> None:
         """Replace the announced point if a restore could not use it. Raises ObjectStoreError."""

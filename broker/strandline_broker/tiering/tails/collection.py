@@ -22,8 +22,8 @@ KEEP_MS = 24 * 3_600_000
 def may_delete_tails(*, is_complete: bool, age_ms: int | None) -> bool:
     """Return whether the tails below a stored point may be deleted.
 
-    `is_complete` means that the point covers all partitions, or that the user has turned points off. `age_ms` is the age
-    of the newest of those tails, or None if none is readable.
+    `is_complete` means that the point covers all partitions. `age_ms` is the age of the newest of those tails, or None if
+    none is readable.
     """
     return is_complete or age_ms is None or age_ms > KEEP_MS
 
