@@ -34,7 +34,7 @@ from strandline_broker.monitoring.metrics import (
     count_tiers,
 )
 from strandline_broker.monitoring.overview import Overview
-from strandline_broker.monitoring.problem_report import problem_report, verification_report
+from strandline_broker.monitoring.problem_report import move_report, problem_report, verification_report
 from strandline_broker.monitoring.reports import RateSampler, TierReport, report, storage_report
 from strandline_broker.seams.waiting import Pacer
 from strandline_broker.tasks import in_groups
@@ -367,7 +367,8 @@ class HttpServer:
 
     async def _report_problems(self) -> dict[str, Any]:
         broker = self._broker
-        return problem_report(broker.config.broker_id, broker.problems, broker.view, broker.clock.now_ms())
+        report = problem_report(broker.config.broker_id, broker.problems, broker.view, broker.clock.now_ms())
+        return report | {"moves": move_report(broker.replicas)}
 
     async def _report_verifications(self) -> list[dict[str, Any]]:
         return verification_report(self._broker.config.broker_id, self._broker.problems, self._broker.view)

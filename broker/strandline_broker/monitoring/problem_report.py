@@ -14,7 +14,7 @@ affected partitions:
 
     {"reason": "UploadsFailing", "topicId": "...", "partitions": [0, 3], "cause": "...", "nextStep": "...", "sinceMs": 1}
 
-Deleted topics are left out of everything. This module does no I/O.
+Deleted topics are left out of everything but `move_report`. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from strandline_cluster.reports.reasons import ADVICE, ADVICE_AFTER_VOLUME_LOSS,
 if TYPE_CHECKING:
     from uuid import UUID
 
+    from strandline_broker.replica.table import PartitionTable
     from strandline_cluster.views.cache import ClusterCache
 
 LOSS_SHOWN_MS: Final = 24 * 3_600_000
@@ -147,6 +148,28 @@ def _joined_causes(problems: Problems, kind: Kind) -> dict[str, str]:
     oldest = [problem for problem in problems if problem.kind is kind][:_MAX_JOINED]
     next_steps = dict.fromkeys(problem.next_step or ADVICE[kind] for problem in oldest)
     return {"cause": "; ".join(problem.cause for problem in oldest), "nextStep": " ".join(next_steps)}
+
+
+def move_report(replicas: PartitionTable) -> list[dict[str, Any]]:
+    """Return a row for each led partition whose reassignment drops replicas, with what the leader waits for, or null.
+
+    The row is about the state with its `partitionEpoch`. See `tiering.move_check`.
+    """
+    rows = []
+    for (topic_id, index), partition in replicas.led():
+        if partition.leadership is None or not partition.leadership.state.removing:
+            continue
+        state, tier = partition.leadership.state, partition.tier
+        describe_wait = tier.describe_move_wait if tier is not None else None
+        rows.append(
+            {
+                "topicId": str(topic_id),
+                "partition": index,
+                "partitionEpoch": state.partition_epoch,
+                "waitsFor": describe_wait(state) if describe_wait is not None else None,
+            }
+        )
+    return rows
 
 
 def verification_report(broker_id: int, problems: Problems, view: ClusterCache) -> list[dict[str, Any]]:

@@ -60,6 +60,7 @@ class PartitionTier:
         "_seal_offset",
         "admit_added_replica",
         "awaits_comparison",
+        "describe_move_wait",
         "follower_starts",
         "frozen_at",
         "lost_until",
@@ -109,6 +110,8 @@ class PartitionTier:
         """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
         self.admit_added_replica: Callable[[PartitionState, int], bool] | None = None
         """While leading: `MoveCheck.admit`, which returns whether a broker that a move adds may join the ISR."""
+        self.describe_move_wait: Callable[[PartitionState], str | None] | None = None
+        """While leading: `MoveCheck.describe_wait`, which returns what a reassignment waits for."""
         self.removal_limit: Callable[[], int] | None = None
         """While leading: returns the offset from which uploads still need the tombstones and markers."""
         self.renewal: Renewal | None = None
@@ -174,6 +177,7 @@ class PartitionTier:
         self.start = None
         self.on_new_replica = None
         self.admit_added_replica = None
+        self.describe_move_wait = None
         self.removal_limit = None
         self.renewal = None
         self.awaits_comparison = False

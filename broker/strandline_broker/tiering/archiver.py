@@ -235,7 +235,7 @@ class Archiver:
             distrusts_epochs=distrusts_epochs,
         )
         self._replica_start = ReplicaStart(partition, uploader.executor, clock)
-        self._move_check = MoveCheck(partition, clock, self._scrub.list_soon)
+        self._move_check = MoveCheck(partition, clock, self._scrub)
         self.aligner = Aligner(
             partition,
             keys,
@@ -308,11 +308,13 @@ class Archiver:
         self.tier.on_log_start_requested = self._raise_log_start
         self.tier.on_new_replica = self._ensure_start_offset
         self.tier.admit_added_replica = self._move_check.admit
+        self.tier.describe_move_wait = self._move_check.describe_wait
         self.tier.removal_limit = self._removal_limit
         self.tier.require_checks()
         self._foreign.delay_appends_after_takeover(self.state)
         # This broker may have led the previous epoch too.
         self.problems.clear(Kind.OBJECT_DAMAGED, (self.keys.topic_id, self.keys.partition))
+        self._scrub.clear_check_failure()
         self._start_effects(effects)
 
     async def close(self) -> None:

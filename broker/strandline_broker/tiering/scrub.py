@@ -22,7 +22,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.problems import Tier
+from strandline_broker.problems import Kind, Lasting, Tier
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.merging.salvage import possible_sources
 from strandline_tiered.formats.envelope import FormatError
@@ -59,6 +59,8 @@ _MAX_SUSPECTS = 64
 """The most ranges that wait to be read in full. While there are this many, further failed reads add none."""
 _READS = 2
 """An object is damaged only if this many reads fail, because a response can be damaged in transit."""
+_FAILED_CHECK_KEY: Final = "last check"
+_FAILED_CHECK_IS_LASTING: Final = Lasting(attempts=3)
 _MISSING: Final = ""
 """The `Damage.problem` of an object that does not exist."""
 
@@ -93,6 +95,8 @@ class BucketScrub:
         self._is_checking = False
         self._retry_at = 0.0
         self._next_listing_at = 0.0
+        # Whether the last attempt to check an object has failed.
+        self._has_check_failed = False
         # When the most recent uploads ended, oldest first.
         self._uploaded_at: dict[Name, float] = {}
         # The object that has most recently passed a last check.
@@ -100,6 +104,11 @@ class BucketScrub:
         # The ranges to read in full, each with the offset at which its check resumes. Replicas keep guarding the ranges
         # of the previous leader until they are checked.
         self._suspects = {(start, end): start for start, end in archiver.tier.guard.ranges}
+
+    @property
+    def is_check_blocked(self) -> bool:
+        """Whether the last check cannot advance, because reads fail or the manifest is not loaded."""
+        return self._has_check_failed or self._archiver.remote is None
 
     def note_upload(self, entry: Entry) -> None:
         """Remember that an upload has just verified an object."""
@@ -125,6 +134,8 @@ class BucketScrub:
     def poll(self) -> None:
         """Start the checks that are due."""
         archiver = self._archiver
+        if self._has_check_failed and not (self._suspects or archiver.tier.wanted_check):
+            self.clear_check_failure()  # retention has deleted the records
         if not (self._suspects or archiver.tier.wanted_check or self._repair.damage):
             return
         now = archiver.clock.monotonic()
@@ -291,8 +302,32 @@ class BucketScrub:
         except ObjectStoreError as error:
             self._retry_at = archiver.clock.monotonic() + RETRY_S
             logger.info("%r: cannot verify objects, retrying: %s", archiver.partition, error)
+            self._note_check_failure(error)
         finally:
             self._is_checking = False
+
+    def _note_check_failure(self, error: ObjectStoreError) -> None:
+        """Remember a failed read, and report it if a move or a filling volume has skipped the last check."""
+        archiver, tier = self._archiver, self._archiver.tier
+        self._has_check_failed = True
+        unchecked_from = max(tier.guard.checked_through, tier.log_start)
+        if archiver.has_ended or unchecked_from >= min(
+            archiver.partition.log.start_offset, tier.tiered_through
+        ):
+            return
+        archiver.problems.failing(
+            Kind.BUCKET_OPERATION_FAILING,
+            f"the leader has no local copy of records whose objects it cannot check: {error}",
+            (self._keys.topic_id, self._keys.partition),
+            after=_FAILED_CHECK_IS_LASTING,
+            key=_FAILED_CHECK_KEY,
+        )
+
+    def clear_check_failure(self) -> None:
+        """Forget a failed read, and end its problem."""
+        self._has_check_failed = False
+        partition_id = (self._keys.topic_id, self._keys.partition)
+        self._archiver.problems.clear(Kind.BUCKET_OPERATION_FAILING, partition_id, key=_FAILED_CHECK_KEY)
 
     async def _check_before_deletion(self, start: int, end: int) -> None:
         """Verify the objects of records that local retention wants to delete, and let every replica delete them."""
@@ -311,6 +346,7 @@ class BucketScrub:
             holds_later_segments = log.segment_of(part.end_offset) > log.segment_of(end)
             archiver.tier.note_checked(end if holds_later_segments else part.end_offset)
             self._last_passed = part.name if problem is None else None
+            self.clear_check_failure()
         else:
             archiver.tier.note_checked(min(end, manifest.upload_from))
         if archiver.tier.wanted_check == end:

@@ -1,11 +1,13 @@
 """Restarts, elections and reassignments keep the only good copy of records until it has repaired the others."""
 
 import asyncio
+import contextlib
 from collections import Counter
 
 import pytest
 from tests.harness.brokers.damage import files, flip_in, losses
-from tests.harness.brokers.in_process import until
+from tests.harness.brokers.in_process import now, until
+from tests.harness.brokers.problem_polls import problems_of
 from tests.harness.brokers.trio import TOPIC, ask, patch_spec, states, trio
 from tests.harness.tiered.tiered_trio import CONFIG, read_all, texts, tier, write
 from tests.virtual.faulty_store import Fault, FaultyStore, Kind
@@ -14,6 +16,7 @@ from tests.virtual.memory_store import MemoryStore
 from strandline_broker.log.housekeeping.retention import delete_oldest
 from strandline_broker.tiering.scrub import FRESH_S, RETRY_S
 from strandline_broker.wire.apis import ApiKey
+from strandline_operator.controller.runtime.health_poller import HealthPoller
 
 COUNT = 30
 KEEP = CONFIG | {"local.retention.bytes": "-1", "local.retention.ms": "-1", "internal.segment.bytes": "2000"}
@@ -148,8 +151,8 @@ def segment_keys(bucket):
     return sorted(key for key in bucket.objects if key.endswith(".seg"))
 
 
-def flip_in_object(bucket):
-    key = segment_keys(bucket)[1]
+def flip_in_object(bucket, position=1):
+    key = segment_keys(bucket)[position]
     data = bytearray(bucket.objects[key])
     data[200] ^= 4
     bucket.objects[key] = bytes(data)
@@ -249,3 +252,107 @@ async def test_a_damaged_new_leader_is_repaired_from_the_added_replica(tmp_path)
         await three.brokers[damaged].scrub.scrub()
         await until(lambda: not three.partition(damaged).log.damage)
         assert await read_all(three, three.brokers[damaged]) == texts(0, COUNT)
+
+
+@contextlib.asynccontextmanager
+async def polled_trio(directory, **options):
+    """Run three brokers whose controller polls their problems, as the operator does."""
+    async with trio(directory, **options) as three:
+
+        async def fetch_report(lease, path):
+            return problems_of(three.brokers[lease.broker_id], path)
+
+        polling = asyncio.create_task(HealthPoller(three.made.controller, fetch_report, now).run())
+        try:
+            yield three
+        finally:
+            polling.cancel()
+
+
+async def message_of(three, condition_type):
+    """Return the message of one of the Topic's conditions."""
+    conditions = (await three.made.store.get("Topic", TOPIC))["status"]["conditions"]
+    return next(entry["message"] for entry in conditions if entry["type"] == condition_type)
+
+
+class SlowObjects:
+    def draw(self, operation, key):
+        return Fault(Kind.SLOW, 8.0) if operation == "get" and key.endswith(".seg") else None
+
+
+async def test_a_move_waits_for_a_long_check_and_says_so(tmp_path):
+    store = FaultyStore(bucket := MemoryStore(checks_checksums=False))
+    async with polled_trio(tmp_path, bucket=store) as three:
+        (old,) = await uploaded(three, 1)
+        flip_in_object(bucket, position=4)
+        store.plan = SlowObjects()
+        await reassign(three, [(old + 1) % 3])
+        await asyncio.sleep(35)
+        message = await message_of(three, "Reassigning")
+        store.plan = None
+        await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+        assert (
+            "waiting for the check of objects in the bucket, because t-0 drops the last local copy" in message
+        )
+
+
+async def test_a_skipped_check_is_a_problem_until_it_has_passed(tmp_path):
+    store = FaultyStore(bucket := MemoryStore())
+    async with polled_trio(tmp_path, bucket=store) as three:
+        (old,) = await uploaded(three, 1)
+        store.plan = UnreadableObject(segment_keys(bucket)[0])
+        await move(three, [(old + 1) % 3])
+        await asyncio.sleep(25)
+        assert "no local copy of records whose objects it cannot check" in await message_of(three, "Ready")
+        store.plan = None
+        await asyncio.sleep(2 * RETRY_S)
+        assert not list(three.leader().problems)
+
+
+async def with_new_follower(three):
+    """Return the leader and a follower, which lacks the uploaded records."""
+    leader, follower = await uploaded(three, 2)
+    added = 3 - leader - follower
+    await move(three, [leader, added])
+    return leader, added
+
+
+async def test_the_removal_of_a_replica_waits_for_the_check_of_its_last_copies(tmp_path):
+    bucket = MemoryStore(checks_checksums=False)
+    async with polled_trio(tmp_path, bucket=bucket) as three:
+        _, added = await with_new_follower(three)
+        flip_in_object(bucket)
+        assert await move(three, [added]) < 10
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+
+
+async def test_the_removal_of_a_replica_waits_for_the_repair_of_a_lost_object(tmp_path):
+    store = FaultyStore(bucket := MemoryStore())
+    async with polled_trio(tmp_path, bucket=store, **SETTINGS) as three:
+        leader, added = await with_new_follower(three)
+        await lose_object(three, bucket, store)
+        await reassign(three, [added])
+        await asyncio.sleep(20)
+        message = await message_of(three, "Reassigning")
+        store.plan = None
+        async with asyncio.timeout(120):
+            while three.made.disk(leader).exists(f"{TOPIC}-0"):
+                await asyncio.sleep(1)
+        assert await read_all(three, three.leader()) == texts(0, COUNT)
+        assert "waiting for the repair of objects in the bucket" in message
+
+
+async def test_the_removal_of_a_replica_outlasts_a_bucket_that_denies_reads(tmp_path):
+    store = FaultyStore(bucket := MemoryStore())
+    async with polled_trio(tmp_path, bucket=store) as three:
+        _, added = await with_new_follower(three)
+        store.plan = UnreadableObject(segment_keys(bucket)[0])
+        assert 30 < await move(three, [added]) < 90
+
+
+@pytest.mark.parametrize("has_bucket", [False, True])
+async def test_the_removal_of_a_replica_is_prompt_if_the_other_has_the_records(tmp_path, has_bucket):
+    async with polled_trio(tmp_path, bucket=MemoryStore() if has_bucket else None) as three:
+        _, follower = await filled(three, 2)
+        assert await move(three, [follower]) < 4

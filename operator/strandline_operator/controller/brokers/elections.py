@@ -37,7 +37,7 @@ from strandline_cluster.partitions import transitions
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
 from strandline_cluster.stores.patches import patch_partitions
 from strandline_operator.controller.actions import Notice, Patch, Priority
-from strandline_operator.controller.brokers.reassignments import Reassigner
+from strandline_operator.controller.brokers.reassignments import Reassigner, wait_before_drop
 from strandline_operator.controller.rollback.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.controller.topics.default_replicas import reduction_notices
@@ -126,7 +126,7 @@ class Elections:
         live = self._world.live_by_id
         min_isr = slice_.min_insync_replicas
         new = state
-        if transitions.is_moving(state):
+        if transitions.is_moving(state) and wait_before_drop(self._world, sets, number, state) is None:
             new = transitions.advance_reassignment(state, live=live, min_isr=min_isr)
             if new.leader != state.leader and live[new.leader].has_new_address:
                 new = state  # The old leader serves until clients can reach the new one.

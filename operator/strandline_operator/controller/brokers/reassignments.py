@@ -16,7 +16,8 @@ A client may reassign a partition to another number of replicas than `spec.repli
 A new topic may take the name of a hidden one. Plans identify partitions by topic name, so they cannot refer to a hidden
 topic. Hidden partitions therefore move without a plan, and only to leave a broker that is being emptied.
 
-A move that would cost its partition a rack waits for the broker that can keep the rack.
+A move that would cost its partition a rack waits for the broker that can keep the rack. A move that could drop the
+last good copy of a record waits for its check or its repair (`wait_before_drop`).
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from strandline_cluster.partitions import placement, transitions
 from strandline_cluster.reports.reasons import Effect, Reason
 from strandline_cluster.settings.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
 from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.status.health import MovingState
 from strandline_operator.controller.topics.default_replicas import grown_factor
 from strandline_operator.controller.topics.slices import Placer, in_sync_brokers, replicas_for_factor
 from strandline_operator.controller.world import TopicSets, World
@@ -191,6 +193,46 @@ def _awaited_for_emptying(world: World, state: PartitionState) -> int | None:
     return next((broker_id for broker_id in absent if domains.rack(broker_id) not in reachable), None)
 
 
+def wait_before_drop(world: World, sets: TopicSets, number: int, state: PartitionState) -> Blocker | None:
+    """Return what a running reassignment waits for because its old replicas may have the last good copy of a record.
+
+    The leader delays a move by keeping the added replicas out of the ISR. A move that adds none needs the leader's report.
+    """
+    dropped_ids = set(state.isr_ids).intersection(state.removing)
+    if not dropped_ids:
+        return None
+    partition, health = f"{sets.topic_name}-{number}", world.health
+    remaining_ids = set(state.isr_ids) - dropped_ids
+    damaged_ids = _damaged_replicas(world, sets, number)
+    if remaining_ids and remaining_ids <= damaged_ids and not dropped_ids <= damaged_ids:
+        return Blocker(Urgency.NEEDS_ATTENTION, f"the repair of {partition} on broker {min(remaining_ids)}")
+    if state.adding or not health.expects_move_waits(state.leader):
+        return None
+    if MovingState(sets.topic_id, number, state.partition_epoch) not in health.move_waits:
+        return Blocker(
+            Urgency.COPYING, f"broker {state.leader} to confirm that {partition} can drop replicas"
+        )
+    return _wait_of_leader(world, sets, number, state)
+
+
+def _wait_of_leader(world: World, sets: TopicSets, number: int, state: PartitionState) -> Blocker | None:
+    awaited = world.health.move_waits.get(MovingState(sets.topic_id, number, state.partition_epoch))
+    if awaited is None:
+        return None
+    description = f"{awaited}, because {sets.topic_name}-{number} drops the last local copy of their records"
+    return Blocker(Urgency.COPYING, description)
+
+
+def _damaged_replicas(world: World, sets: TopicSets, number: int) -> set[int]:
+    """Return the brokers that report damage in their copy of a partition."""
+    reported = world.health.topics.get(sets.topic_id)
+    return {
+        problem.broker
+        for problem in (reported.problems if reported is not None else ())
+        if problem.reason == Reason.REPLICA_DAMAGED and number in problem.partitions
+    }
+
+
 def awaited_broker(broker_id: int, partition: str) -> Blocker:
     """Return the blocker of a move that cannot start until a broker has recovered."""
     description = (
@@ -238,7 +280,7 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
                 waiting += 1
             else:
                 continue
-            blockers.append(blocker(world, f"{sets.topic_name}-{number}", state, required))
+            blockers.append(blocker(world, sets, number, state, required))
     message = f"moving {moving} of {sets.partition_count} partitions"
     if waiting:
         message += f", {waiting} wait for their turn (at most {max_moving(world)} at once)"
@@ -265,11 +307,14 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
     return [Problem(Reason.REPLICAS_OVERRIDDEN, message)]
 
 
-def blocker(world: World, partition: str, state: PartitionState, factor: int | None = None) -> Blocker:
+def blocker(
+    world: World, sets: TopicSets, number: int, state: PartitionState, factor: int | None = None
+) -> Blocker:
     """Return what the reassignment of a partition waits for.
 
-    `partition` is its name, such as `orders-3`. `factor` is the number of replicas that it should have, if that is known.
+    `factor` is the number of replicas that it should have, if that is known.
     """
+    partition = f"{sets.topic_name}-{number}"
     if state.leader not in world.live_by_id:
         return Blocker(Urgency.NEEDS_ATTENTION, f"a leader of {partition}")
     missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
@@ -287,6 +332,11 @@ def blocker(world: World, partition: str, state: PartitionState, factor: int | N
         return (
             Blocker(Urgency.AWAITS_SLOT, "") if awaited_id is None else awaited_broker(awaited_id, partition)
         )
+    protective_wait = wait_before_drop(world, sets, number, state) or _wait_of_leader(
+        world, sets, number, state
+    )
+    if protective_wait is not None:
+        return protective_wait
     if missing:
         return Blocker(Urgency.COPYING, f"broker {missing[0]} on {partition}")
     for broker in world.live:

@@ -276,6 +276,8 @@ class Rebalances:
 
     def _describe_wait(self, move: Move, state: PartitionState | None) -> str:
         """Return the part of the status message that says what an unfinished move waits for."""
+        sets = self._world.live_sets(move.topic)
+        assert sets is not None, "an unfinished move has a topic"
         assert state is not None, "an unfinished move has a partition"
         partition = f"{move.topic}-{move.partition}"
         added = set(move.after).difference(state.replicas)
@@ -283,7 +285,7 @@ class Rebalances:
         if absent_ids:
             description = awaited_broker(absent_ids[0], partition).description
         else:
-            description = blocker(self._world, partition, state).description
+            description = blocker(self._world, sets, move.partition, state).description
         return f"; waiting for {description}" if description else ""
 
     def _count_copied(self, plan: Sequence[Move], states: Sequence[PartitionState | None]) -> int:
@@ -532,7 +534,7 @@ def _describe_pending_factor(world: World, emptied: frozenset[int]) -> str | Non
     A plan omits the replicas that a lower replication factor removes, but that change needs a leader.
     """
     remaining = [
-        (blocker(world, f"{sets.topic_name}-{number}", state), sets.topic_name)
+        (blocker(world, sets, number, state), sets.topic_name)
         for sets in world.sets
         if not sets.deleting and sets.topic_id not in world.purged
         for slice_ in sets.slices

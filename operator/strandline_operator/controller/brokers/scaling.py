@@ -341,7 +341,7 @@ def _leaving_problems(
 def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
     """Report the partitions of deleted topics that are still on brokers that are being emptied, and what blocks them."""
     remaining = [
-        (sets, f"{sets.topic_name}-{number}", state)
+        (sets, number, state)
         for sets in world.sets
         if sets.deleting and sets.topic_id not in world.purged
         for slice_ in sets.slices
@@ -356,7 +356,7 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
         )
         return Problem(Reason.REBALANCING, message)
     message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(remaining)}"
-    most_urgent = min(blocker(world, name, state) for _, name, state in remaining)
+    most_urgent = min(blocker(world, sets, number, state) for sets, number, state in remaining)
     if most_urgent.description:
         message += f"; waiting for {most_urgent.description}"
         if most_urgent.urgency is Urgency.NEEDS_ATTENTION:

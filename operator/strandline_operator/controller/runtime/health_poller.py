@@ -2,7 +2,7 @@
 
 A broker knows things that are not in the cluster store: its current problems, the replicas that it repairs, and when it
 last *scrubbed* each topic, that is, verified the stored data. The poller passes these reports to the controller, which
-shows them in the statuses of the Cluster and its Topics.
+shows them in the statuses of the Cluster and its Topics. A report also says whether reassignments may drop replicas.
 
 Each round requests one report from every live broker. A broker that does not respond keeps its last report. After
 `SILENT_AFTER_S` without a response the broker is *silent*, and the statuses say that its problems are unknown.
@@ -14,10 +14,10 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from strandline_cluster.model import BrokerLease
+from strandline_cluster.model import BrokerLease, PartitionSet
 from strandline_operator.controller.runtime.broker_http import Fetch
 from strandline_operator.controller.status.health import Health, Report, parse_report
 
@@ -31,6 +31,9 @@ INTERVAL_S: Final = 10.0
 """The usual time between two rounds."""
 MIN_INTERVAL_S: Final = 0.5
 """The shortest time between two rounds. A Lease that announces a failing bucket operation starts a round early."""
+REMOVAL_INTERVAL_S: Final = 1.0
+REMOVAL_ROUNDS: Final = 5
+"""A reassignment that only removes replicas waits for a report, so this many rounds follow its start at that interval."""
 SILENT_AFTER_S: Final = 30.0
 """How long requests may fail before a broker counts as silent. A broker that starts needs time to open its HTTP port."""
 VERIFIED_EVERY: Final = 6
@@ -60,33 +63,41 @@ class HealthPoller:
         self._monotonic = monotonic
         self._brokers: dict[int, _Polled] = {}
         self._rounds = 0
+        self._is_round_requested = asyncio.Event()
+        # How many more rounds follow at `REMOVAL_INTERVAL_S`.
+        self._early_rounds = 0
         # Whether there has been a round after which every broker had responded or was silent.
         self._has_complete_round = False
 
     async def run(self) -> None:
         """Poll until cancelled. Never raises because of a broker."""
-        bucket_failure_changed = asyncio.Event()
-
-        def on_change(change: Change) -> None:
-            old, new = change.old, change.new
-            if (
-                isinstance(old, BrokerLease)
-                and isinstance(new, BrokerLease)
-                and old.storage.failing != new.storage.failing
-            ):
-                bucket_failure_changed.set()
-
-        stop_listening = self._controller.view.on_change(on_change)
+        reports = self._controller.reports
+        reports.set_health(replace(reports.health, is_polled=True))
+        stop_listening = self._controller.view.on_change(self._on_change)
         try:
             while True:
-                await asyncio.sleep(MIN_INTERVAL_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(INTERVAL_S - MIN_INTERVAL_S):
-                        await bucket_failure_changed.wait()
-                bucket_failure_changed.clear()
+                await self._wait_for_round()
                 await self.poll()
         finally:
             stop_listening()
+
+    def _on_change(self, change: Change) -> None:
+        old, new = change.old, change.new
+        if isinstance(old, BrokerLease) and isinstance(new, BrokerLease):
+            if old.storage.failing != new.storage.failing:
+                self._is_round_requested.set()
+        elif isinstance(new, PartitionSet) and change.substantial and _only_removes_replicas(new):
+            self._early_rounds = REMOVAL_ROUNDS
+            self._is_round_requested.set()
+
+    async def _wait_for_round(self) -> None:
+        interval_s = REMOVAL_INTERVAL_S if self._early_rounds else INTERVAL_S
+        self._early_rounds = max(0, self._early_rounds - 1)
+        await asyncio.sleep(MIN_INTERVAL_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(interval_s - MIN_INTERVAL_S):
+                await self._is_round_requested.wait()
+        self._is_round_requested.clear()
 
     async def poll(self) -> None:
         """Poll every live broker once, and pass the result to the controller."""
@@ -106,8 +117,21 @@ class HealthPoller:
         if view.fresh_since is not None and are_all_accounted_for:
             self._has_complete_round = True
         if self._has_complete_round:
-            reports = [polled.report for polled in self._brokers.values() if polled.report is not None]
-            self._controller.reports.set_health(Health.of(reports, silent))
+            self._controller.reports.set_health(self._combine_reports(silent))
+
+    def _combine_reports(self, silent: frozenset[int]) -> Health:
+        reports = {
+            broker_id: polled.report
+            for broker_id, polled in self._brokers.items()
+            if polled.report is not None
+        }
+        return replace(
+            Health.of(reports.values(), silent),
+            is_polled=self._controller.reports.health.is_polled,
+            without_move_waits=frozenset(
+                broker_id for broker_id, report in reports.items() if report.move_waits is None
+            ),
+        )
 
     def _state_of(self, lease: BrokerLease) -> _Polled:
         """Return what is known about a broker's current process. Nothing is known after a restart."""
@@ -131,3 +155,8 @@ class HealthPoller:
             # This round has not requested the times of scrubs, so the previous times stay.
             report = report._replace(verified=polled.report.verified)
         polled.report, polled.failing_since = report, None
+
+
+def _only_removes_replicas(slice_: PartitionSet) -> bool:
+    """Return whether a partition of the slice has a reassignment that adds no replica."""
+    return any(state.removing and not state.adding for state, _ in slice_.groups)

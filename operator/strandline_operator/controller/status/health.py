@@ -87,12 +87,27 @@ class Verified(NamedTuple):
     oldest_ms: int
 
 
+class MovingState(NamedTuple):
+    """Identifies one state of a partition whose reassignment drops replicas."""
+
+    topic_id: UUID
+    partition: int
+    partition_epoch: int
+
+
+MoveWaits = Mapping[MovingState, str | None]
+"""What each leader waits for before replicas may be dropped. None means that it waits for nothing."""
+
+
 class Report(NamedTuple):
-    """One broker's response to `/v1/problems`. `verified` is None if it was not requested."""
+    """One broker's response to `/v1/problems`."""
 
     problems: tuple[Reported, ...] = ()
     incidents: tuple[Incident, ...] = ()
     verified: tuple[Verified, ...] | None = None
+    """None if it was not requested."""
+    move_waits: MoveWaits | None = None
+    """None if the broker has an earlier version, which does not report its moves."""
 
 
 class TopicHealth(NamedTuple):
@@ -123,9 +138,14 @@ class Health:
     """
 
     is_known: bool = False
+    is_polled: bool = False
+    """Whether a poller runs, so that reports will arrive."""
     silent: frozenset[int] = frozenset()
     problems: tuple[Reported, ...] = ()
     topics: Mapping[UUID, TopicHealth] = field(default_factory=dict)
+    move_waits: MoveWaits = field(default_factory=dict)
+    without_move_waits: frozenset[int] = frozenset()
+    """The brokers whose version does not report moves."""
 
     @classmethod
     def of(cls, reports: Iterable[Report], silent: frozenset[int] = frozenset()) -> Health:
@@ -143,7 +163,14 @@ class Health:
             for verified in report.verified or ():
                 rows_by_topic[verified.topic_id].verified.append(verified)
         topics = {topic_id: rows.to_health() for topic_id, rows in rows_by_topic.items()}
-        return cls(is_known=True, silent=silent, problems=tuple(problems), topics=topics)
+        move_waits = {state: wait for report in reports for state, wait in (report.move_waits or {}).items()}
+        return cls(
+            is_known=True, silent=silent, problems=tuple(problems), topics=topics, move_waits=move_waits
+        )
+
+    def expects_move_waits(self, broker_id: int) -> bool:
+        """Return whether a live broker is going to report the moves of the partitions that it leads."""
+        return self.is_polled and broker_id not in self.silent | self.without_move_waits
 
 
 def parse_report(broker: int, document: Any) -> Report:
@@ -152,9 +179,10 @@ def parse_report(broker: int, document: Any) -> Report:
         problems = tuple(_parse_problem(broker, row) for row in document["problems"])
         incidents = tuple(_parse_incident(broker, row) for row in document["incidents"])
         verified = tuple(_parse_verified(row) for row in document.get("verified", ()))
+        move_waits = dict(map(_parse_move, document["moves"])) if "moves" in document else None
     except (AttributeError, KeyError, TypeError) as error:
         raise ValueError(f"malformed report of problems: {error!r}") from error
-    return Report(problems, incidents, verified if "verified" in document else None)
+    return Report(problems, incidents, verified if "verified" in document else None, move_waits)
 
 
 def _parse_problem(broker: int, row: Mapping[str, Any]) -> Reported:
@@ -189,6 +217,11 @@ def _parse_verified(row: Mapping[str, Any]) -> Verified:
         copies=_number(row["copies"]),
         oldest_ms=_number(row["oldestMs"]),
     )
+
+
+def _parse_move(row: Mapping[str, Any]) -> tuple[MovingState, str | None]:
+    state = MovingState(UUID(row["topicId"]), _number(row["partition"]), _number(row["partitionEpoch"]))
+    return state, None if row["waitsFor"] is None else str(row["waitsFor"])[:MAX_TEXT]
 
 
 def _number(value: object) -> int:

@@ -66,7 +66,8 @@ def test_a_move_keeps_its_leader_until_clients_can_reach_the_next(has_new_addres
     )
     elections = Elections(world, Mock(advance=lambda sets, number, state: state))
     assert elections._advance(Mock(), Mock(min_insync_replicas=1), 0, copied).leader == leader
-    assert ("new address of broker 1" in blocker(world, "orders-0", copied).description) == has_new_address
+    description = blocker(world, Mock(topic_name="orders"), 0, copied).description
+    assert ("new address of broker 1" in description) == has_new_address
 
 
 def starting_pod(age_s):

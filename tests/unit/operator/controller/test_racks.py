@@ -179,7 +179,9 @@ def test_a_drain_is_rejected_if_only_another_rack_has_room():
 def test_a_deleted_topic_names_the_broker_that_it_waits_for():
     scene = Scene("abcba", ("down", *["running"] * 4), ((4, 1, 2),), frozenset({4}))
     world = scene.world(is_deleted=True)
-    assert blocker(world, "t-0", world.sets[0].partition(0)).description.startswith("broker 0 to recover")
+    assert blocker(world, world.sets[0], 0, world.sets[0].partition(0)).description.startswith(
+        "broker 0 to recover"
+    )
 
 
 @pytest.mark.parametrize(
