@@ -1193,6 +1193,10 @@ class Connection:
             hub.handler.connection_lost(self)
         except Exception as error:  # noqa: BLE001  # a handler bug must not affect other connections
             hub.log.log(logging.ERROR, "connection_lost", f"connection_lost failed for {self}", error=error)
+        # Both refer to this connection, which would otherwise keep its stream until a garbage collection. No frame can
+        # bypass the authentication afterwards, because CLOSING is never cleared.
+        self.context = None
+        self.http = None
 
 
 class Hub:

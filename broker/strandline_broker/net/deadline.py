@@ -58,6 +58,11 @@ class Deadline:
         self._timer_at = inf
         self.at = inf
 
+    def discard(self) -> None:
+        """Close the deadline permanently and release `expired`, so that its owner needs no garbage collection."""
+        self.close()
+        self._expired = _do_nothing
+
     def _on_timer(self) -> None:
         # Compare with the timer's own time, because the loop may run a timer slightly before its clock reaches that time.
         is_due = self.at <= self._timer_at
@@ -67,3 +72,7 @@ class Deadline:
             self._expired()
         else:
             self.set(self.at)  # if the deadline was cleared, `at` is infinite and no timer is scheduled
+
+
+def _do_nothing() -> None:
+    pass

@@ -653,8 +653,10 @@ class SocketPeerConnection(PeerConnection):
             return
         self._failure = PeerError(f"{self._name}: {reason}")
         self._stream.close()
-        self._deadline.close()
-        self._decompressor = None  # frees its window without waiting for the garbage collector
+        # Without these cycles, the buffer and the stream are freed as soon as the caller drops the connection.
+        self._deadline.discard()
+        self.reauthenticate = None
+        self._decompressor = None
         self._unsent = b""
         waiter = self._waiter
         if waiter is not None and not waiter.done():

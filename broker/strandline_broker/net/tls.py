@@ -555,7 +555,10 @@ class TlsStream(Stream):
         self._closed = True
         if self._scheduled_read is not None:
             self._scheduled_read.cancel()
+        # The callbacks refer to this stream's user. That cycle would keep OpenSSL's buffers until a garbage collection.
         self._handshake_done = None
+        self._reader = None
+        self._writer = None
         self._send_close_notify()
         self._raw.close()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import random
 import ssl
@@ -33,6 +34,7 @@ from strandline_broker.config.broker import load
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import PeerError
 from strandline_broker.net.server import ListenerConfig, Server
+from strandline_broker.seams.collector import gc_disabled
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import ANNOTATION_CERTIFICATE, BrokerLease
@@ -315,3 +317,22 @@ def test_the_private_key_is_never_in_a_lease() -> None:
     tls = PeerTls(KEYS[0], 0, view, Any)
     der = ssl.PEM_cert_to_DER_cert(KEYS[0].decode()[KEYS[0].decode().index(ssl.PEM_HEADER) :])
     assert len(tls.certificate) == len(der) + 2 - (len(der) + 2) % 3 + (len(der) + 2) // 3 < 600
+
+
+def test_a_closed_connection_frees_its_tls_state_without_the_garbage_collector(tmp_path: Path) -> None:
+    def count_tls_states() -> int:
+        return sum(type(candidate) is ssl.SSLObject for candidate in gc.get_objects(generation=0))
+
+    async def scenario() -> None:
+        async with nodes(tmp_path, True, True) as (one, two):
+            with gc_disabled():
+                gc.collect(0)
+                connection = await one.peers.connect("127.0.0.1", two.port, two.inter.certificate)
+                assert count_tls_states() == 2
+                connection.close()
+                del connection
+                while two.server.connections:
+                    await asyncio.sleep(0)
+                assert count_tls_states() == 0
+
+    run(scenario())
