@@ -40,6 +40,7 @@ appends take the place of its timeline snapshots), `ClassicGroup` (`validateOffs
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -250,6 +251,7 @@ class OffsetStore:
     """
 
     __slots__ = (
+        "__weakref__",
         "_in_flight",
         "_order",
         "_repeats",
@@ -266,7 +268,9 @@ class OffsetStore:
         self.deleted_topics = DeletedTopics()
         self._repeats = RepeatedCommits()
         self.join_offsets = JoinOffsets()
-        self.losses = LossLedger(self)
+        # A cycle would keep all offsets after the shard is dropped, because a large load freezes its objects. So no caller
+        # may keep the ledger across an `await`.
+        self.losses = LossLedger(weakref.proxy(self))
         # By group id and key, the changes in flight as (order, value), oldest first. A value of None is a removal.
         self._in_flight: dict[str, dict[OffsetKey, list[tuple[int, OffsetValue | None]]]] = {}
         # producer id -> offsets that its open transaction holds.

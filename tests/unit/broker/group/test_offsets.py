@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from uuid import UUID
 
@@ -29,6 +30,7 @@ from strandline_broker.group.requests import (
     TopicPartitions,
 )
 from strandline_broker.group.shard import GroupShard
+from strandline_broker.seams.collector import gc_disabled
 from strandline_tiered.formats.offsets_snapshot import CommittedOffset, TopicPartition
 
 
@@ -49,6 +51,24 @@ def fetch(shard: GroupShard, topic: str = "a", *, stable: bool = False) -> int |
     partition = body["topics"][0]["partitions"][0]
     answer: int | ErrorCode = partition["error_code"] or partition["committed_offset"]
     return answer
+
+
+@pytest.mark.parametrize("is_unloaded", [True, False], ids=["unloaded", "abandoned while it loads"])
+def test_the_offsets_of_a_lost_partition_are_freed_without_the_garbage_collector(is_unloaded: bool) -> None:
+    """A broker freezes the objects of a large load, so no collection would ever free a cycle among them."""
+
+    def count_offsets() -> int:
+        return sum(type(candidate) is OffsetValue for candidate in gc.get_objects(generation=0))
+
+    with gc_disabled():
+        gc.collect(0)
+        shard = replayed(("a", 1, -1), ("b", 2, -1))
+        assert count_offsets() == 2
+        if is_unloaded:
+            shard.unload()
+        else:
+            del shard
+        assert count_offsets() == 0
 
 
 def test_an_open_transaction_makes_offsets_unstable() -> None:
