@@ -4,7 +4,7 @@ Differences from Kafka: the controller id is the lowest id of a live broker, bec
 topic that is being auto-created returns LEADER_NOT_AVAILABLE; Kafka returns UNKNOWN_TOPIC_OR_PARTITION, and clients retry
 both. A Topic that the operator rejected returns INVALID_TOPIC_EXCEPTION, which clients do not retry.
 `Cluster.spec.kafkaAdmin: None` disables auto-creation. A topic or partition whose PartitionSet is lost returns
-LEADER_NOT_AVAILABLE.
+LEADER_NOT_AVAILABLE. A partition whose leader is elected, but not advertised, has the previous leader epoch.
 
 Version notes: v0 requests all topics with an empty list, omits offline replicas and returns REPLICA_NOT_AVAILABLE; v0-3
 always auto-create if the broker allows it; v6 LISTENER_NOT_FOUND; v8-10 cluster operations (KIP-430); v10 topic ids, v12
@@ -131,12 +131,15 @@ def _describe_state(
     isr: Sequence[int] = state.isr_ids
     offline = tuple(offline_replicas(state, reachable, stale))
     error = ErrorCode.NONE
-    leader = state.leader
+    leader, leader_epoch = state.leader, state.leader_epoch
     if leader not in reachable:
         error = ErrorCode.LEADER_NOT_AVAILABLE
         if leader in live and version >= _FIRST_WITH_LISTENER_NOT_FOUND:
             error = ErrorCode.LISTENER_NOT_FOUND
-        leader = NO_LEADER
+        if leader != NO_LEADER:
+            # The view may get the leader's Lease after its election. librdkafka 2.4 to 2.6 accepts only the first leader
+            # that it sees in an epoch, so it would stay without one until the next election.
+            leader, leader_epoch = NO_LEADER, leader_epoch - 1
     if version == 0:
         # v0 clients must not see replicas that are missing from the broker list.
         listed_replicas = tuple(broker_id for broker_id in replicas if broker_id in reachable)
@@ -145,7 +148,7 @@ def _describe_state(
         if error is ErrorCode.NONE and omits_replicas:
             error = ErrorCode.REPLICA_NOT_AVAILABLE
         replicas, isr = listed_replicas, listed_isr
-    return MetadataPartition(error, 0, leader, state.leader_epoch, replicas, isr, offline)
+    return MetadataPartition(error, 0, leader, leader_epoch, replicas, isr, offline)
 
 
 def is_enabled(broker: BrokerApi) -> bool:

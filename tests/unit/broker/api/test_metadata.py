@@ -159,6 +159,16 @@ async def test_partitions_without_a_reachable_leader() -> None:
             assert row.error_code is error
 
 
+async def test_a_leader_whose_lease_arrives_late_is_announced_in_a_higher_epoch() -> None:
+    async with broker(brokers=1) as fake:
+        await add_topic(fake, partition_set("t", [led(1, epoch=5)]))
+        before = one(fake, 13)
+        await fake.store.create(LEASE, lease(1))
+        await fake.view.wait_until(lambda view: len(view.leases) == 2, 10)
+        after = one(fake, 13)
+        assert [(row.leader_id, row.leader_epoch) for row in (before, after)] == [(-1, 4), (1, 5)]
+
+
 async def test_version_0_hides_dead_replicas() -> None:
     async with broker(brokers=1) as fake:
         await add_topic(fake, partition_set("t", [led(0, 7)]))
