@@ -19,7 +19,6 @@ only during a turn, so an unavailable target keeps no records in memory.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -30,10 +29,10 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.problems import LONGER_THAN_ELECTION, Kind
 from strandline_broker.share import dead_letters
 from strandline_broker.share.letters import LetterBatch, LetterBuilder
+from strandline_broker.share_delivery.fresh_configs import refresh_group_configs
 from strandline_cluster.access.acl import Operation
 from strandline_cluster.access.tenancy import recorded_tenants
 from strandline_cluster.network.backoff import Backoff
-from strandline_cluster.views.cache import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -159,24 +158,11 @@ class DeadLetterWriter:
         older than that of the leader which stored ARCHIVING. The group's configs are therefore read again first.
         """
         offsets = list(state.due_letters(state.archiving_count))
-        are_configs_fresh = await self._refresh_configs()
+        are_configs_fresh = await refresh_group_configs(self._env.view, _REFRESH_TIMEOUT_S)
         if not are_configs_fresh:
             raise _BlockedError("the group's configs cannot be read from the cluster store")
         if self._check_target() is None:
             self._leader.finish_archiving(offsets, has_letters=False)
-
-    async def _refresh_configs(self) -> bool:
-        """List the sources of group configs again, and return whether that succeeded."""
-        # `refresh` gives up when the view is stale. But the view does not count as stale if only the AccessRules are
-        # unavailable, so without this timeout `refresh` would keep waiting for them.
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_REFRESH_TIMEOUT_S):
-                for kind in GROUP_CONFIG_KINDS:
-                    is_fresh = await self._env.view.refresh(kind)
-                    if not is_fresh:
-                        return False
-                return True
-        return False
 
     async def _write_letters(self, state: SharePartition) -> None:
         """Use one turn: write the letters for the lowest due offsets, and archive those offsets. Raises _BlockedError."""

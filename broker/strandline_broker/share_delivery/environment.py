@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from strandline_broker.share.partition import DeliveryCounters
+from strandline_broker.share_delivery.fresh_configs import StartRefresh
 from strandline_broker.share_delivery.turns import TurnQueue, Turns
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ class Environment:
     """Limits how many share partitions read records for dead letters at a time (`turns.py`)."""
     slow_letter_turns: TurnQueue = field(default_factory=TurnQueue)
     """The same for share partitions whose last turn was slow, so that they do not delay the others."""
+    start_refresh: StartRefresh = field(default_factory=StartRefresh)
+    """Refreshes the groups' configs before a share partition is served for the first time."""
     counters: DeliveryCounters = field(default_factory=DeliveryCounters)
 
     def new_turns(self, group_id: str) -> Turns:

@@ -485,6 +485,7 @@ class SharePartitionLeader:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "The group's configs are not loaded yet.")
         stored = await env.store.read(key, epoch)
         if stored.start_offset == UNSET:
+            await env.start_refresh.refresh(env.view)
             strategy = env.group_configs(key.group_id).get("share.auto.offset.reset", "latest")
             stored = await begin_state(
                 env.store, key, partition, epoch, stored, strategy=strategy, now_ms=env.clock.now_ms()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from tests.harness.brokers.in_process import until
 from tests.harness.brokers.trio import TOPIC, patch_spec
 from tests.harness.restore.older_store import site_with_topic
@@ -25,7 +26,7 @@ from tests.harness.share.share_queue import Queue, queue
 from strandline_broker.errors import ErrorCode
 from strandline_broker.share.state import UNSET
 from strandline_broker.wire.apis import ApiKey
-from strandline_cluster.model import ACCESS_RULES, AccessRules, GroupDeclaration
+from strandline_cluster.model import ACCESS_RULES, CLUSTER_STATE, AccessRules, GroupDeclaration
 from strandline_cluster.model import TOPIC as TOPIC_KIND
 from strandline_cluster.settings.effective_group_configs import resolve
 from strandline_cluster.stores.store import Event, EventType, Unavailable
@@ -76,6 +77,37 @@ async def test_a_declared_group_is_listed_and_starts_at_its_declared_offset(tmp_
         )
         assert [row.resource_name for row in listed.config_resources] == ["g"]
         assert len(await worker.drain()) == 2
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+async def test_a_new_group_gets_the_configs_that_a_stalled_watch_has_missed(tmp_path, is_declared):
+    async with queue(tmp_path, start_offset=UNSET) as q:
+        await q.made.create_topic(TARGET, config=CONSENT)
+        await q.produce(1)
+        config = {**SETTINGS, RESET: "earliest"}
+        worker = await q.worker()
+        if is_declared:
+            missed = Event(EventType.DELETED, await declare(q, config))
+        else:
+            older = await q.made.store.get(CLUSTER_STATE, q.broker.view.state.name)
+            assert await alter(worker.client, config) is ErrorCode.NONE
+            missed = Event(EventType.MODIFIED, older)
+        q.broker.view.apply(ACCESS_RULES if is_declared else CLUSTER_STATE, missed)
+        assert not q.broker.open_share_delivery().env.group_configs("g")
+        await reject_all(worker)
+        assert payloads(await letters(q.broker)) == [(0, b"x")]
+
+
+async def test_a_new_group_starts_although_the_store_does_not_respond(tmp_path, monkeypatch):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    async with queue(tmp_path, start_offset=UNSET) as q:
+        await q.produce(1)
+        await declare(q, {RESET: "earliest"})
+        worker = await q.worker()
+        monkeypatch.setattr(q.made.store, "list", hang)
+        assert acquired(await worker.fetch(max_wait=3000)) == [(0, 0, 1)]
 
 
 async def test_a_declaration_changes_the_limits_of_a_loaded_partition(tmp_path):
