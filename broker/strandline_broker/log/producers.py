@@ -104,6 +104,8 @@ MAX_ALL_PRODUCERS: Final = 1_000_000
 """Limit across all logs of a broker. Each producer needs 400 to 1,100 bytes."""
 MAX_VERIFICATIONS: Final = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
+_VERIFICATION_IDLE_MS: Final = 60_000
+"""A verification expires after this time without a batch, which is far longer than a client waits before a retry."""
 NO_OFFSET: Final = -1
 _MARKER_LENGTH: Final = 66
 """The length field of a batch with a transaction marker."""
@@ -235,12 +237,14 @@ class Verification:
     means that the client bumps its epoch for each transaction (version 2), so an unknown producer must start at sequence 0.
     """
 
-    __slots__ = ("bumps_epoch", "epoch", "lowest_sequence")
+    __slots__ = ("bumps_epoch", "epoch", "idle_since_ms", "lowest_sequence")
 
     def __init__(self, epoch: int, lowest_sequence: int, *, bumps_epoch: bool) -> None:
         self.epoch = epoch
         self.lowest_sequence = lowest_sequence
         self.bumps_epoch = bumps_epoch
+        self.idle_since_ms = -1
+        """The time of the first check for expiry after the last batch, or -1 until that check."""
 
 
 IS_OPEN: Final = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
@@ -369,6 +373,7 @@ class ProducerState:
         elif verification.epoch == epoch:
             verification.lowest_sequence = min(verification.lowest_sequence, sequence)
             verification.bumps_epoch = bumps_epoch
+            verification.idle_since_ms = -1
         return verification
 
     def cancel_verification(self, producer_id: int, epoch: int) -> None:
@@ -669,7 +674,19 @@ class ProducerState:
         for producer_id in expired:
             if producer_id not in self._undo:
                 del self._entries[producer_id]
+        self._expire_verifications(now_ms)
         return len(expired)
+
+    def _expire_verifications(self, now_ms: int) -> None:
+        """Drop the verifications whose batches are no longer retried.
+
+        No client retries a late duplicate, so its sequence would hold back an expired producer's next batch forever.
+        """
+        for producer_id, verification in list(self._verifying.items()):
+            if verification.idle_since_ms < 0:
+                verification.idle_since_ms = now_ms
+            elif now_ms - verification.idle_since_ms >= _VERIFICATION_IDLE_MS:
+                del self._verifying[producer_id]
 
     def evict(self, count: int) -> int:
         """Evict up to `count` producers without an open transaction, and return their number."""

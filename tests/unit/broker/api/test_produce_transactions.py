@@ -233,6 +233,22 @@ async def test_a_late_duplicate_does_not_block_an_expired_producer(
     assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 2)]
 
 
+@pytest.mark.parametrize("is_retried", [False, True])
+async def test_an_unverified_batch_holds_back_later_ones_only_while_it_is_retried(is_retried: bool) -> None:
+    gate = Gate()
+    bench = Bench(gate=gate)
+    producers = bench.partitions[0].log.producers
+    gate.code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    await bench.answer(bench.send(batch(), transactional_id="app"))
+    producers.expire(NOW_MS)
+    if is_retried:
+        await bench.answer(bench.send(batch(), transactional_id="app"))
+    producers.expire(NOW_MS + 300_000)
+    gate.code = NONE
+    ((code, _),) = await outcome(bench, bench.send(batch(1), transactional_id="app"))
+    assert (code == NONE) is not is_retried
+
+
 async def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
     bench = Bench(gate=Gate())
     bench.partitions[0].stage(
