@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.tiering.tails.writer import TailWriter
+from strandline_broker.tiering.tails.keeper import TailKeeper
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
@@ -28,15 +28,15 @@ _CAUSES = {
 
 def observe_chain_ends(journal: Journal, on_end: Callable[[str], None] = lambda reason: None) -> Patch:
     """Return the patch that counts each end, and passes its reason to `on_end`."""
-    end_chain = TailWriter._end_chain
+    end_chain = TailKeeper.end_chain
 
-    def counted(writer: TailWriter, term: Any, reason: str) -> None:
+    def counted(keeper: TailKeeper, term: Any, reason: str) -> None:
         if term.chain is not None:
-            other = "stale" if writer._is_stale(term.chain) else "other"
+            other = "stale" if keeper.is_stale(term.chain) else "other"
             cause = next((cause for phrase, cause in _CAUSES.items() if phrase in reason), other)
             journal.count(CHAIN_ENDED + cause)
             journal.event(f"the chain ends, because {reason}")
             on_end(reason)
-        end_chain(writer, term, reason)
+        end_chain(keeper, term, reason)
 
-    return TailWriter, "_end_chain", counted
+    return TailKeeper, "end_chain", counted

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.keeper import BucketKeeper
-    from strandline_broker.tiering.tails.writer import TailReport
+    from strandline_broker.tiering.tails.keeper import TailReport
     from strandline_cluster.views.cache import ClusterCache
 
 _Source = TypeVar("_Source")

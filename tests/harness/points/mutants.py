@@ -14,6 +14,7 @@ from strandline_broker.tiering.points import cuts, frozen, participant, writer
 from strandline_broker.tiering.points.attempt import Attempt
 from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Step
+from strandline_broker.tiering.points.publisher import PointPublisher
 from strandline_broker.tiering.points.service import RestorePoints
 from strandline_cli.restore import copy, target
 from strandline_tiered.restore import point_restore
@@ -82,7 +83,7 @@ def require_all_partitions():
 
 
 def never_withdraw():
-    return [(writer.PointWriter, "_withdraw", _nothing)]
+    return [(PointPublisher, "withdraw", _nothing)]
 
 
 def flush_without_a_point():

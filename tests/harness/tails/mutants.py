@@ -102,7 +102,7 @@ def no_removed_below_check():
 
 def collect_at_prepare():
     cut = "await attempt.cut()"
-    collect = "await self._tail_collector.collect(name, is_complete=True)"
+    collect = "await self._publisher._tail_collector.collect(name, is_complete=True)"
     return _edited(PointWriter, "_take_point", cut, f"{collect}; {cut}")
 
 

@@ -16,6 +16,7 @@ from tests.simulation.schedule import Step
 
 from strandline_broker.tiering.tails import collection
 from strandline_broker.tiering.tails.attempt import TailAttempt
+from strandline_broker.tiering.tails.keeper import TailKeeper
 from strandline_broker.tiering.tails.part import SnapshotCache
 from strandline_broker.tiering.tails.writer import TailWriter
 from strandline_cli.restore.tails.after_uploads import UploadExtension
@@ -53,14 +54,14 @@ def _keep_all_tails() -> list[Patch]:
 
 
 def _never_start_again() -> list[Patch]:
-    note_point = TailWriter.note_point
+    note_point = TailKeeper.note_point
 
-    def only_first(writer: TailWriter, point: Any) -> None:
-        term = writer._term
+    def only_first(keeper: TailKeeper, point: Any) -> None:
+        term = keeper._term
         if term is None or term.chain is not None or not term.failure:
-            note_point(writer, point)
+            note_point(keeper, point)
 
-    return [(TailWriter, "note_point", only_first)]
+    return [(TailKeeper, "note_point", only_first)]
 
 
 def _reuse_changed_snapshots() -> list[Patch]:

@@ -3,8 +3,8 @@
 Every broker has the same components:
 
 - `PointWriter` decides when to take a point, and sends the steps to all brokers. It is active only on the *writer*, the
-  broker that leads partition 0 of `__consumer_offsets`.
-- `TailWriter` does the same for the tails between the points, and `TailAnnouncer` publishes their state.
+  broker that leads partition 0 of `__consumer_offsets`. `PointPublisher` stores and announces its points.
+- `TailWriter` takes the tails between the points. `TailKeeper` has their state, and `TailAnnouncer` publishes it.
 - `Participant` runs those steps for the partitions that this broker leads.
 - `PinKeeper` delays the deletion of objects that the newest point still needs.
 
@@ -26,8 +26,10 @@ from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Links, Request, Response, Step
 from strandline_broker.tiering.points.order import AttemptOrder
 from strandline_broker.tiering.points.participant import Participant
+from strandline_broker.tiering.points.publisher import PointPublisher
 from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.tiering.tails.announcer import TailAnnouncer
+from strandline_broker.tiering.tails.keeper import TailKeeper
 from strandline_broker.tiering.tails.leaders import LeaderDigests
 from strandline_broker.tiering.tails.writer import TailWriter
 from strandline_cluster.bucket.restore_points import points_of
@@ -101,27 +103,32 @@ class RestorePoints:
             offset_slots=offset_slots,
             clock=clock,
         )
-        self.tails: TailWriter = TailWriter(
+        self.tails: TailKeeper = TailKeeper(
+            config, view=view, epoch=writer_epoch, point_interval_ms=self._point_interval_ms, clock=clock
+        )
+        self._tail_writer = TailWriter(
             config,
             tiering,
+            self.tails,
             view=view,
             digests=digests,
             order=order,
-            epoch=writer_epoch,
             links=self._open_links(),
-            point_interval_ms=lambda: self.writer.interval_ms,
+            point_interval_ms=self._point_interval_ms,
             request_point=self._request_point,
             clock=clock,
             rng=rng,
         )
         self._announcer = TailAnnouncer(self.tails, view, store, writer_epoch, clock)
+        publisher = PointPublisher(
+            config, tiering, self.tails, order=order, view=view, store=store, clock=clock
+        )
         self.writer: PointWriter = PointWriter(
             config,
-            tiering,
+            publisher,
             self.tails,
             order=order,
             view=view,
-            store=store,
             epoch=writer_epoch,
             open_links=self._open_links,
             clock=clock,
@@ -132,7 +139,7 @@ class RestorePoints:
         """Start the background work, which runs until the broker's tasks are cancelled."""
         self._tasks.keep(self._pins.run)
         self._tasks.keep(self.writer.run)
-        self._tasks.keep(self.tails.run)
+        self._tasks.keep(self._tail_writer.run)
         self._tasks.keep(self._announcer.run)
         self._tasks.keep(self._scrub_points)
         self._tasks.every(RENEWAL_INTERVAL_S, self._renew_after_repairs)
@@ -155,6 +162,9 @@ class RestorePoints:
             return await self.participant.serve(request)
         self._request_point()
         return Response()
+
+    def _point_interval_ms(self) -> int:
+        return self.writer.interval_ms
 
     def _request_point(self) -> None:
         self.writer.request()

@@ -1,4 +1,4 @@
-"""Decides when to take a restore point, stores the point in the bucket, and announces it to the cluster.
+"""Decides when to take a restore point, and what to do after a failed attempt. `publisher` stores and announces the result.
 
 Only one broker, the *writer*, takes restore points. It is the leader of partition 0 of `__consumer_offsets`. A point is
 named by the writer's epoch and a sequence number, so the points of a new writer outrank those of its predecessor.
@@ -11,9 +11,7 @@ The writer works in *turns*, about one per interval. A successful turn has these
 4. Store the point, *announce* it in the annotation, and delete older points.
 
 Protection delays deletions until the next point, so it must not stay on when no next point is coming. If points are
-turned off, or the point has expired and no new one can be taken, the writer *withdraws* the point. It stores a point
-that covers nothing, and then turns protection off. A damaged point is only *retracted*: it is no longer announced, but
-protection stays on.
+turned off, or the point has expired and no new one can be taken, the writer *withdraws* the point.
 
 An attempt that would miss a partition that the previous point covers is a *setback*. The cause may be brief, such as a
 change of leader, so the writer keeps the previous point and retries. After `MAX_SETBACKS`, it accepts the smaller point.
@@ -25,8 +23,7 @@ A DeleteRecords request waits for an attempt, which in turn may wait for an open
 attempt, but only once for each point, because applications such as Kafka Streams delete records periodically. That is not
 a setback, so a deletion never costs the point a partition. See docs/design/restore.md#restore-points.
 
-Tails continue the newest point, so `TailWriter` learns of each point that is stored, retracted or withdrawn. In return,
-tails can postpone the next point (docs/design/tails.md#the-span).
+Tails continue the newest point, and can postpone the next one (docs/design/tails.md#the-span).
 """
 
 from __future__ import annotations
@@ -36,53 +33,34 @@ import contextlib
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from strandline_broker.problems import Tier
 from strandline_broker.seams.waiting import wait_for_event
-from strandline_broker.tiering.points.annotation import annotate
 from strandline_broker.tiering.points.attempt import Attempt, BlockedDeletionError, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError, Request, Step
-from strandline_broker.tiering.tails.collection import TailCollector
+from strandline_broker.tiering.points.publisher import BEFORE_FIRST_POINT
 from strandline_cluster.bucket.flush import MAX_PROBLEM_LENGTH
-from strandline_cluster.bucket.restore_points import (
-    LIFETIME_INTERVALS,
-    MAX_UNCOVERED_TEXTS,
-    PointState,
-    lifetime_ms,
-    points_of,
-)
+from strandline_cluster.bucket.restore_points import LIFETIME_INTERVALS, lifetime_ms, points_of
 from strandline_cluster.formats import FORMAT_6
 from strandline_cluster.model import LEASE, PartitionSet
 from strandline_cluster.network.backoff import Backoff
-from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
+from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE
 from strandline_cluster.stores.store import StoreError
-from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
-from strandline_tiered.formats.keys import PointName
-from strandline_tiered.formats.restore_point import (
-    POINTS_FAILED,
-    Point,
-    PointTopic,
-    collect_points,
-    encode_part,
-    encode_point,
-    load_newest_point,
-)
-from strandline_tiered.reading.verify import Finding, Verifier
-from strandline_tiered.stores.object_store import ObjectStoreError, Rejected, put_verified
+from strandline_tiered.formats.envelope import UnsupportedVersion
+from strandline_tiered.formats.restore_point import POINTS_FAILED, Point, PointTopic
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from uuid import UUID
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.points.messages import Links
     from strandline_broker.tiering.points.order import AttemptOrder
-    from strandline_broker.tiering.tails.writer import TailWriter
-    from strandline_cluster.stores.store import ClusterStore
+    from strandline_broker.tiering.points.publisher import PointPublisher
+    from strandline_broker.tiering.tails.keeper import TailKeeper
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
 
@@ -112,15 +90,6 @@ REPORT_AFTER_FAILURES = 3
 """After this many failed attempts since the last point, the problem is published in the annotation."""
 _PAUSE_AFTER_WITHDRAWAL_S = 1.0
 _POSTPONEMENT_POLL_S = 1.0
-_BEFORE_FIRST_POINT = PointName(0, 0)
-_NO_POINT: dict[str, Any] = {
-    "name": (),
-    "taken_at_ms": 0,
-    "uncovered_count": 0,
-    "uncovered": (),
-    "tail_at_ms": 0,
-}
-"""The fields of `PointState` while no point is announced."""
 _FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
 
 
@@ -134,24 +103,21 @@ class PointWriter:
     def __init__(
         self,
         config: BrokerConfig,
-        tiering: Tiering,
-        tails: TailWriter,
+        publisher: PointPublisher,
+        tails: TailKeeper,
         *,
         order: AttemptOrder,
         view: ClusterView,
-        store: ClusterStore,
         epoch: Callable[[], int | None],
         open_links: Callable[[], Links],
         clock: Clock,
         rng: random.Random,
     ) -> None:
         self._config = config
-        self._tiering = tiering
+        self._publisher = publisher
         self._tails = tails
-        self._tail_collector = TailCollector(tiering, clock, are_tails_on=config.tiering_tail_interval_ms > 0)
         self._order = order
         self._view = view
-        self._store = store
         self._epoch = epoch
         self._open_links = open_links
         self._clock = clock
@@ -178,8 +144,6 @@ class PointWriter:
         self._has_yielded_to_deletion = False
         # Why the last attempts produced no point. It is empty once a later attempt is uploading.
         self._problem = ""
-        # Why the last point was unusable, until a new one replaces it.
-        self._damage = ""
         # The interval that applied at the last turn.
         self._turn_interval_ms = 0
         # The topics of which a PartitionSet has disappeared although they were not deleted.
@@ -389,7 +353,7 @@ class PointWriter:
         """Publish a lasting setback, and let tails postpone the retry, which would upload all other partitions again."""
         self._held_back_until = until
         with contextlib.suppress(*_FAILURES):  # The next setback repeats this.
-            await self._annotate(epoch, problem=self._problem[:MAX_PROBLEM_LENGTH])
+            await self._publisher.announce_problem(epoch, self._problem)
 
     async def _report_failure(self, epoch: int, problem: str) -> None:
         """Publish a failure that has repeated, and withdraw a point that is too old, so that deletions resume."""
@@ -401,18 +365,16 @@ class PointWriter:
         if not is_repeated:
             return
         self._problem = problem
-        points = await self._annotate(epoch, problem=problem)
+        points = await self._publisher.announce_problem(epoch, problem)
         if points.protects and points.is_expired(self._clock.earliest_ms()) and not self._is_terminating:
-            await self._withdraw(epoch, f"{POINTS_FAILED}: {problem}")
+            await self._publisher.withdraw(
+                epoch, f"{POINTS_FAILED}: {problem}", are_points_off=not self.interval_ms
+            )
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
         """Run the steps in the module's docstring. Raises one of `_FAILURES`, which include every AttemptError."""
-        previous = await self._load_previous(epoch)
-        points = points_of(self._view.state)
-        since_ms = points.since_ms if points.interval_ms else self._clock.now_ms()
-        # A point that is still announced keeps its own interval, by which it expires.
-        shown_ms = points.interval_ms if points.taken_at_ms else interval_ms
-        await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
+        previous = await self._publisher.load_previous(epoch)
+        await self._publisher.protect(epoch, interval_ms)
         wants_ends = self._tails.may_start_chain
         with contextlib.closing(self._open_links()) as links:
             async with self._order.turn_to_cut(epoch) as name:
@@ -441,13 +403,15 @@ class PointWriter:
             uncovered=attempt.uncovered,
             ends=attempt.ends if starts_chain else None,
         )
-        await self._put(point)
-        self._tails.note_point(point)
+        await self._publisher.store(point)
         self._schedule_incomplete_retry(prevents_tails=wants_ends and not starts_chain)
-        if previous.name == _BEFORE_FIRST_POINT:
-            await self._put_proof_of_first_point(name)
-        await self._announce(point, interval_ms, uncovered_count, attempt.describe(attempt.uncovered))
-        await self._delete_older_points(name, is_complete=not uncovered_count)
+        if previous.name == BEFORE_FIRST_POINT:
+            await self._publisher.store_proof_of_first_point(name)
+        await self._publisher.announce(
+            point, interval_ms, uncovered_count, attempt.describe(attempt.uncovered)
+        )
+        self._stored_sequence = name.sequence
+        await self._publisher.delete_older(name, is_complete=not uncovered_count)
 
     def _schedule_incomplete_retry(self, *, prevents_tails: bool) -> None:
         if not prevents_tails:
@@ -483,146 +447,30 @@ class PointWriter:
         expires_soon = lifetime_left_ms < (previous.expires_at_ms - previous.taken_at_ms) / LIFETIME_INTERVALS
         return self._tails.may_replace_point and not expires_soon and not self._is_flush_waiting
 
-    async def _announce(
-        self, point: Point, interval_ms: int, uncovered_count: int, uncovered: Sequence[str]
-    ) -> None:
-        await self._annotate(
-            point.name.epoch,
-            interval_ms=interval_ms,
-            name=tuple(point.name),
-            taken_at_ms=point.taken_at_ms,
-            uncovered_count=uncovered_count,
-            uncovered=tuple(uncovered[:MAX_UNCOVERED_TEXTS]),
-            problem="",
-        )
-        self._stored_sequence = point.name.sequence
-        self._note_repair()
-        if uncovered_count:
-            logger.warning("the restore point does not cover these partitions: %s", "; ".join(uncovered))
-
     async def _turn_off(self, epoch: int) -> None:
         """Withdraw the point. If tails continue it, first take a last point, which uploads the records that they have."""
         can_take_point = self._view.format_version >= FORMAT_6 and self._failures < REPORT_AFTER_FAILURES
-        if can_take_point and (await self._load_previous(epoch)).ends is not None:
+        if can_take_point and (await self._publisher.load_previous(epoch)).ends is not None:
             await self._take_point(epoch, self._default_interval_ms)
         else:
-            await self._withdraw(epoch, "restore points were turned off", interval_ms=0)
-
-    async def _withdraw(self, epoch: int, reason: str, **changes: Any) -> None:
-        """Store a point that covers nothing, and then turn protection off.
-
-        The order matters. Once protection is off, brokers delete objects of the former point, so no restore may choose
-        it. `changes` are further fields to set in the annotation.
-        """
-        await self._load_previous(epoch)
-        self._tails.note_point_lost("the restore point is withdrawn")
-        name = self._order.next_name(epoch)
-        try:
-            await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
-        except Rejected:
-            # The bucket denies the write. If points were turned off, flushes and deletions must not wait forever, so the
-            # stored points are deleted instead. That is no option while deletions are deferred (see `gate`), because the
-            # former point would stay in the bucket.
-            if self.interval_ms or not self._tiering.store.ownership.may_remove_objects:
-                raise
-            await collect_points(self._tiering.store, self._tiering.cluster_id, name)
-        await self._annotate(epoch, protects=False, **_NO_POINT, **changes)
-        logger.warning("the restore point is withdrawn, because %s", reason)
-        await self._delete_older_points(name, is_complete=False)
+            await self._publisher.withdraw(
+                epoch, "restore points were turned off", are_points_off=True, interval_ms=0
+            )
 
     async def delete_expired_tails(self) -> None:
         """Delete the tails that outlasted the last point, if points are off now. Raises ObjectStoreError."""
         epoch, points = self._epoch(), points_of(self._view.state)
         were_points_turned_off = bool(points.since_ms) and not points.protects and not self.interval_ms
         if epoch is not None and were_points_turned_off:
-            await self._tail_collector.collect(self._order.next_name(epoch), is_complete=False)
+            await self._publisher.delete_expired_tails(epoch)
 
     async def verify(self) -> None:
         """Replace the announced point if a restore could not use it. Raises ObjectStoreError."""
         epoch, announced = self._epoch(), points_of(self._view.state).name
         if epoch is None or not announced:
             return
-        findings: list[Finding] = []
-        highest = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
-        if findings:
-            first = findings[0]
-            damage = f"{first.key}: {first.meaning}"
-        else:
-            damage = self._describe_loss(announced, highest)
+        damage = await self._publisher.find_damage(announced)
         if damage:
             self.request()
             with contextlib.suppress(*_FAILURES):  # The next scrub repeats this.
-                await self._retract(epoch, announced, damage)
-
-    def _describe_loss(self, announced: tuple[int, ...], highest: PointName | None) -> str:
-        """Return a clause if the highest point in the bucket is below the announced one, or an empty string."""
-        if not announced or (highest is not None and highest >= announced):
-            return ""
-        return f"{PointName(*announced).key(self._tiering.cluster_id)} is missing from the bucket"
-
-    async def _retract(self, epoch: int, announced: tuple[int, ...], damage: str) -> None:
-        """Stop announcing an unusable point, so that the status promises nothing until a new one is stored."""
-        logger.error("replacing the restore point, because %s", damage)
-        self._damage = damage
-        if points_of(self._view.state).name == announced:
-            self._tails.note_point_lost("the restore point is unusable")
-        await self._annotate(epoch, if_name=announced, **_NO_POINT)
-
-    def _note_repair(self) -> None:
-        """Record a repair if the point that was just stored replaces a damaged one.
-
-        Repairs are recorded per partition, so this one is attributed to the partition whose leader is the writer.
-        """
-        topic = self._view.topic_by_name(CONSUMER_OFFSETS)
-        if self._damage and topic is not None:
-            what = f"replaced because {self._damage}"
-            self._tiering.problems.record_repair((topic.topic_id, 0), Tier.BUCKET, what)
-        self._damage = ""
-
-    async def _load_previous(self, epoch: int) -> Point:
-        """Return the newest point in the bucket, or an empty point if there is none or it is damaged.
-
-        If the announced point turns out to be lost or damaged, it is retracted. This read comes first in a turn, so an
-        unavailable bucket fails the turn before any transaction commit is made to wait.
-        """
-        announced = points_of(self._view.state).name
-        try:
-            previous = await load_newest_point(self._tiering.store, self._tiering.cluster_id)
-            damage = self._describe_loss(announced, previous.name if previous else None)
-        except UnsupportedVersion:
-            raise
-        except FormatError as error:
-            previous, damage = None, f"it is damaged ({error})"
-        if damage and announced:
-            await self._retract(epoch, announced, damage)
-        if previous is not None and previous.name > PointName(epoch, self._order.sequence):
-            raise AttemptError(
-                f"the bucket has a point of epoch {previous.name.epoch}, which outranks this broker's"
-            )
-        return previous or Point(_BEFORE_FIRST_POINT, 0)
-
-    async def _put(self, point: Point) -> None:
-        await put_verified(
-            self._tiering.store, point.name.key(self._tiering.cluster_id), (encode_point(point),)
-        )
-
-    async def _put_proof_of_first_point(self, first: PointName) -> None:
-        """Store an empty part that names the cluster's first point as its predecessor.
-
-        If the first point were lost, its remaining parts would look like those of an abandoned attempt. This part shows
-        that the point did exist.
-        """
-        name = self._order.next_name(first.epoch)
-        key = name.part_key(self._tiering.cluster_id, self._config.broker_id)
-        await put_verified(self._tiering.store, key, encode_part(name, first, {}, {}))
-
-    async def _delete_older_points(self, stored: PointName, *, is_complete: bool) -> None:
-        """Delete the lower points and tails. Unless `is_complete`, those tails may have records that nothing else has."""
-        try:
-            await collect_points(self._tiering.store, self._tiering.cluster_id, stored)
-            await self._tail_collector.collect(stored, is_complete=is_complete)
-        except ObjectStoreError as error:
-            logger.warning("cannot delete older restore points or tails; the next point retries: %s", error)
-
-    async def _annotate(self, epoch: int, **changes: Any) -> PointState:
-        return await annotate(self._store, self._view.cluster_name, epoch, **changes)
+                await self._publisher.retract(epoch, announced, damage)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.tiering.points.annotation import annotate
 from strandline_broker.tiering.points.messages import AttemptError
-from strandline_broker.tiering.tails.writer import TailState
+from strandline_broker.tiering.tails.keeper import TailState
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.stores.store import StoreError
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.tiering.tails.writer import TailWriter
+    from strandline_broker.tiering.tails.keeper import TailKeeper
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
@@ -50,7 +50,7 @@ class TailAnnouncer:
 
     def __init__(
         self,
-        tails: TailWriter,
+        tails: TailKeeper,
         view: ClusterView,
         store: ClusterStore,
         epoch: Callable[[], int | None],
