@@ -15,6 +15,7 @@ fixed length, which are searched from left to right without backtracking. For ex
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -22,8 +23,11 @@ from typing import Any
 from strandline_broker.api.authorization import DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode
+from strandline_broker.seams.waiting import Pacer
+from strandline_broker.txn.shard import TransactionShard
 from strandline_broker.txn.transaction import TransactionState
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.primitives import EncodedRow
 
 KEY = ApiKey.LIST_TRANSACTIONS
 
@@ -32,39 +36,50 @@ _TOKEN = re.compile(r"\\.|\.\*|.", re.DOTALL)
 _SPECIAL = frozenset("\\^$*+?{}[]|()")
 """The operators of regular expressions that are not supported. A pattern must escape them to match them literally."""
 _STATES = frozenset(state.text for state in TransactionState)
+_ROWS_PER_STEP = 100
 
 
-def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """List the transactional ids that this broker coordinates and that the client may describe."""
-    body = request.body
-    if broker.transactions.is_loading:
+    body, coordinator = request.body, broker.transactions
+    if coordinator.is_loading:
         return {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
     states = set(body.state_filters)
     parts = _compile_pattern(getattr(body, "transactional_id_pattern", None) or ".*")
     if parts is None:
         return {"error_code": ErrorCode.INVALID_REGULAR_EXPRESSION}
-    now_ms = broker.clock.now_ms()
+    shards = list(coordinator.shards())
     rows = []
     # A filter with only unknown states matches nothing, but an empty filter matches everything.
     if not states or states & _STATES:
-        for shard in broker.transactions.shards():
-            rows += shard.list_transactions(
-                states,
-                body.producer_id_filters,
-                open_for_ms=getattr(body, "duration_filter", -1),
-                now_ms=now_ms,
-            )
-    access, connection = broker.access, request.connection
+        rows = await _encode_rows(broker, request, shards, parts)
+    # A shard that was unloaded during a pause is empty, so its open transactions would appear to hang.
+    if list(coordinator.shards()) != shards:
+        return {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
     return {
         "error_code": ErrorCode.NONE,
         "unknown_state_filters": sorted(states - _STATES),
-        "transaction_states": [
-            row
-            for row in rows
-            if _matches(parts, row["transactional_id"])
-            and access.may(connection, DESCRIBE_TRANSACTIONAL_ID, row["transactional_id"])
-        ],
+        "transaction_states": rows,
     }
+
+
+async def _encode_rows(
+    broker: BrokerApi, request: Request, shards: list[TransactionShard], parts: list[re.Pattern[str]]
+) -> list[EncodedRow]:
+    """Encode the rows that pass all filters. A broker may have 200,000 ids, so this yields to the event loop."""
+    body, access = request.body, broker.access
+    states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
+    open_for_ms, now_ms = getattr(body, "duration_filter", -1), broker.clock.now_ms()
+    rows = []
+    pacer = Pacer(_ROWS_PER_STEP)
+    for shard in shards:
+        for row in shard.list_transactions(states, producer_ids, open_for_ms=open_for_ms, now_ms=now_ms):
+            name = row["transactional_id"]
+            if _matches(parts, name) and access.may(request.connection, DESCRIBE_TRANSACTIONAL_ID, name):
+                rows.append(request.encode_row("transaction_states", row))
+            await pacer.advance()
+        await asyncio.sleep(0)
+    return rows
 
 
 def _compile_pattern(pattern: str) -> list[re.Pattern[str]] | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -178,6 +179,33 @@ async def test_transactions_are_shown() -> None:
         answer = await fake.call(ApiKey.LIST_TRANSACTIONS, 1, body)
         assert [row.transactional_id for row in answer.transaction_states] == ["x"]
         assert answer.unknown_state_filters == ("Asleep",)
+
+
+class ManyIds:
+    """A shard with 2,000 transactional ids."""
+
+    def list_transactions(self, *_: object, **__: object) -> list[dict[str, Any]]:
+        return [
+            {"transactional_id": f"sink-{number}", "producer_id": number, "transaction_state": "Empty"}
+            for number in range(2000)
+        ]
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_a_long_list_lets_other_work_run_and_is_never_partial(moves: bool) -> None:
+    async with broker() as fake:
+        shards = [ManyIds()]
+        fake.transactions = SimpleNamespace(is_loading=False, shards=lambda: iter(shards))
+        body = {"state_filters": [], "producer_id_filters": []}
+        listing = asyncio.create_task(fake.call(ApiKey.LIST_TRANSACTIONS, 1, body))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert not listing.done()
+        if moves:
+            shards.clear()
+        response = await listing
+        expected = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, 0) if moves else (NONE, 2000)
+        assert (response.error_code, len(response.transaction_states)) == expected
 
 
 @pytest.mark.parametrize(
