@@ -164,7 +164,7 @@ def _parse_id(argument: str) -> str:
 
 def _read_all_transactions(target: Target) -> list[Transaction]:
     with protocol_admin.connect(target) as admin:
-        return queries.describe_transactions(admin, queries.list_ids(admin))
+        return queries.list_transactions(admin)
 
 
 def _read_partitions(admin: AdminClient, only_topic: str | None) -> _SearchedPartitions:
@@ -184,7 +184,6 @@ def _read_partitions(admin: AdminClient, only_topic: str | None) -> _SearchedPar
 
 
 def _read_open_writes(target: Target, admin: AdminClient, partitions: Sequence[Partition]) -> list[OpenWrite]:
-    # An open write keeps the last stable offset below the end offset, so other partitions need no further request.
     """Return the open writes in these partitions, each with its transactional id if a coordinator knows it."""
     # An open write keeps a partition's last stable offset below its end offset. A partition in which the two are equal
     # has no open write, so only the other partitions are asked for their producers.

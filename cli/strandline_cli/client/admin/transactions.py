@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -42,6 +42,8 @@ OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochF
 _STATE_TOPIC: Final = "__transaction_state"
 """The internal topic of the coordinators. The leader of each of its partitions coordinates some transactional ids."""
 _ABORTED_STATES: Final = ("PrepareAbort", "CompleteAbort")
+_IDS_PER_REQUEST: Final = 1000
+"""Keeps each request far below its timeout, because a cluster may have hundreds of thousands of ids."""
 _MAX_PAUSE_S: Final = 0.5
 """The longest pause before `begin_abort` reads the transaction's state again."""
 
@@ -107,6 +109,21 @@ def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Tr
         raise click.ClickException(
             f"there is no transactional id {name}{did_you_mean(name, known)}; list them with: strandline transactions"
         ) from None
+    return _as_transactions(described)
+
+
+def list_transactions(admin: ProtocolAdmin, producer_ids: Collection[int] = ()) -> list[Transaction]:
+    """Return the state of the ids that `list_ids` returns, except those that expire before they are described."""
+    ids = list_ids(admin, producer_ids)
+    transactions = []
+    for start in range(0, len(ids), _IDS_PER_REQUEST):
+        batch = ids[start : start + _IDS_PER_REQUEST]
+        transactions += _as_transactions(_query_coordinators(admin, batch, skip_missing=True))
+    return transactions
+
+
+def _as_transactions(described: Mapping[str, tuple[int, Any]]) -> list[Transaction]:
+    """Convert the result of `_query_coordinators`, and sort it by id."""
     return [
         Transaction(
             name,
@@ -122,7 +139,9 @@ def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Tr
     ]
 
 
-def _query_coordinators(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str, tuple[int, Any]]:
+def _query_coordinators(
+    admin: ProtocolAdmin, ids: Collection[str], *, skip_missing: bool = False
+) -> dict[str, tuple[int, Any]]:
     """Return the coordinator's id and the row of DescribeTransactions for each transactional id."""
 
     def attempt() -> dict[str, tuple[int, Any]]:
@@ -135,6 +154,8 @@ def _query_coordinators(admin: ProtocolAdmin, ids: Collection[str]) -> dict[str,
                 ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": names}, coordinator
             )
             for row in response.transaction_states:
+                if skip_missing and row.error_code == ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
+                    continue
                 check(row)
                 described[row.transactional_id] = coordinator, row
         return described
@@ -152,9 +173,8 @@ def open_writes(admin: ProtocolAdmin, partitions: Collection[Partition]) -> list
     writes = _query_leaders(admin, partitions)
     if not writes:
         return []
-    transactional_ids = list_ids(admin, {write.producer_id for write in writes})
     owners: dict[tuple[int, Partition], str] = {}
-    for transaction in describe_transactions(admin, transactional_ids):
+    for transaction in list_transactions(admin, {write.producer_id for write in writes}):
         if transaction.state in OPEN_STATES:
             for partition in transaction.partitions:
                 owners[transaction.producer_id, partition] = transaction.transactional_id

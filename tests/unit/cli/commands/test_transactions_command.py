@@ -1,11 +1,14 @@
-"""`strandline transactions` says what it could not check."""
+"""`strandline transactions` says what it could not check, and lists any number of ids."""
 
 from contextlib import nullcontext
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 from tests.harness.cli.commands import invoke
 
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.connection import Target
@@ -44,3 +47,57 @@ def test_a_transaction_whose_id_may_be_hidden_is_not_simply_called_hanging(run):
     write = queries.OpenWrite(("rates", 0), 0, 7, 0, 0)
     assert "appears to hang if you may not describe" in run("--hanging", writes=[write])
     assert run("--topic", "rates", writes=[queries.OpenWrite(("rates", 0), 0, 7, 0, 0, "pay")]) == ""
+
+
+class OneCoordinator:
+    """A `ProtocolAdmin` for one broker that lists `ids`, of which `expired` are gone when they are described."""
+
+    def __init__(self, ids, expired=()):
+        self._ids, self._expired = ids, expired
+        self.request_sizes = []
+
+    def retrying(self, attempt):
+        return attempt()
+
+    def broker_ids(self):
+        return [0]
+
+    def find_coordinators(self, keys, _key_type):
+        return {0: list(keys)}, {}
+
+    def send_once(self, key, body, _broker_id):
+        if key is ApiKey.LIST_TRANSACTIONS:
+            rows = [SimpleNamespace(transactional_id=name) for name in self._ids]
+            return SimpleNamespace(error_code=ErrorCode.NONE, transaction_states=rows)
+        self.request_sizes.append(len(body["transactional_ids"]))
+        return SimpleNamespace(transaction_states=list(map(self._describe, body["transactional_ids"])))
+
+    def _describe(self, name):
+        return SimpleNamespace(
+            error_code=ErrorCode.TRANSACTIONAL_ID_NOT_FOUND if name in self._expired else ErrorCode.NONE,
+            transactional_id=name,
+            transaction_state="Empty",
+            producer_id=1,
+            producer_epoch=0,
+            transaction_timeout=timedelta(minutes=1),
+            topics=(),
+        )
+
+
+def list_names(monkeypatch, coordinator):
+    monkeypatch.setattr(Target, "admin", lambda _: None)
+    monkeypatch.setattr(queries, "has_offline_coordinator", lambda _: False)
+    monkeypatch.setattr(protocol_admin, "connect", lambda _: nullcontext(coordinator))
+    result = invoke("transactions", "-o", "name", "--server", "127.0.0.1:0")
+    assert result.exit_code == 0, result.output
+    return result.stdout.split()
+
+
+def test_an_id_that_expires_during_the_listing_is_left_out(monkeypatch):
+    assert list_names(monkeypatch, OneCoordinator(["new", "old"], expired={"old"})) == ["transaction/new"]
+
+
+def test_many_ids_are_described_in_requests_that_each_have_their_own_timeout(monkeypatch):
+    coordinator = OneCoordinator([f"sink-{number}" for number in range(2500)])
+    assert len(list_names(monkeypatch, coordinator)) == 2500
+    assert coordinator.request_sizes == [1000, 1000, 500]
