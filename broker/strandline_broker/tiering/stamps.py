@@ -115,8 +115,8 @@ _RECREATED: Final = (
 _DISPLACED: Final = f"{_NEWER}; brokers serve clients, but upload nothing, so their volumes fill up"
 _CHOICE: Final = (
     "Stop the other cluster, and annotate this Cluster with {annotation}. That keeps the records on the volumes, adds the "
-    "bucket's records that continue them, and gives up the other cluster's remaining changes. Or restore the bucket into a "
-    "new Cluster, which gives up the records that are only on these volumes."
+    "bucket's segments that continue them, and gives up the other cluster's tails and remaining changes. Or restore the "
+    "bucket into a new Cluster, which gives up the records that are only on these volumes."
 )
 _CONTESTED: Final = (
     "this cluster has taken the bucket from another copy of itself that was still running and may need its objects; "
