@@ -2,9 +2,11 @@
 
 import asyncio
 from collections import Counter
+from itertools import pairwise
 
 import pytest
-from tests.harness.brokers.in_process import eventually, now, until
+from tests.harness.brokers.in_process import INTERNAL_PARTITIONS, eventually, now, until
+from tests.harness.group.group_requests import NEWEST, commit_body
 from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
 from tests.harness.restore.bootstrapping import site
 from tests.harness.tails.observing import (
@@ -17,18 +19,20 @@ from tests.harness.tails.observing import (
     with_tails,
     writing,
 )
-from tests.harness.txn.cluster import create, delete, leader_of, undelete
+from tests.harness.txn.cluster import create, delete, leader_of, request, undelete
 from tests.virtual.faulty_store import Kind
 
 from strandline_broker.server import registration
 from strandline_broker.tiering.points import writer
 from strandline_broker.tiering.points.frozen import FrozenPartitions
 from strandline_broker.tiering.points.messages import ChainEndedError, Step
-from strandline_broker.tiering.tails import collection, live_chain, part
-from strandline_broker.tiering.tails.writer import DELAY_SHARE
+from strandline_broker.tiering.tails import collection, live_chain, part, throttle
+from strandline_broker.tiering.tails.throttle import DELAY_SHARE
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET
+from strandline_cluster.partitions.internal_topics import partition_for
 from strandline_operator.controller.bucket.flush import request_flush
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.tails.chain import load_batches
@@ -388,6 +392,31 @@ async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
         assert cut_at[4] - cut_at[0] == pytest.approx(4 * TAIL_INTERVAL_S, abs=0.5)
         assert cut_at[7] - cut_at[6] == pytest.approx(pause_s / DELAY_SHARE, rel=0.1)
         assert "look for a slow broker" in cluster.state.tail_problem
+
+
+async def test_many_committed_offsets_make_tails_rarer_even_if_the_attempts_fail(tmp_path, monkeypatch):
+    monkeypatch.setattr(throttle, "OFFSETS_BYTES_PER_S", 2_000)
+    async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
+        await cluster.create("t")
+        begun_at = []
+
+        async def note_attempt(step, broker_id):
+            if step is Step.PREPARE_TAIL and broker_id == 0:
+                begun_at.append(now())
+
+        await becomes_fresh(cluster)
+        body, key = commit_body({0: 1}), ApiKey.OFFSET_COMMIT
+        body["topics"][0]["partitions"][0]["committed_metadata"] = "m" * 4_000
+        for number in range(12):
+            group = f"{number}"
+            while partition_for(group, INTERNAL_PARTITIONS):
+                group += "x"
+            await request(cluster.three, cluster.writer, key, NEWEST[key], body | {"group_id": group})
+        cluster.before_step = note_attempt
+        await until(lambda: "delete unused groups" in cluster.state.tail_problem)
+        cluster.faulty.plan = Failing(".batches")
+        await until(lambda: len(begun_at) == 3)
+        assert [later - earlier for earlier, later in pairwise(begun_at)] == pytest.approx([25, 25], abs=1)
 
 
 async def test_the_first_tail_follows_soon_after_the_last_leader_begins_to_serve(tmp_path, monkeypatch):

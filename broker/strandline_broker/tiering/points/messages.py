@@ -148,6 +148,8 @@ class Response(NamedTuple):
     """After a tail's Release or Digest, the digest of the broker's view. It is empty if that view is frozen."""
     delay_ms: int = 0
     """For a tail, how long its pause has delayed commits since the broker's last response."""
+    offsets_bytes: int = 0
+    """For a tail, the size of the snapshots of offsets that the broker has prepared since its last response."""
     ends_chain: bool = False
     """Whether `error` also rules out all further tails of the chain."""
     is_too_large: bool = False
@@ -166,6 +168,7 @@ class Response(NamedTuple):
                     objectSizes=self.object_sizes,
                     digest=self.digest,
                     delayMs=self.delay_ms,
+                    offsetsBytes=self.offsets_bytes,
                     endsChain=self.ends_chain,
                     tooLarge=self.is_too_large,
                 ),
@@ -186,6 +189,7 @@ class Response(NamedTuple):
                 object_sizes=tuple(map(int, fields.get("objectSizes", ()))),
                 digest=str(fields.get("digest", "")),
                 delay_ms=int(fields.get("delayMs", 0)),
+                offsets_bytes=int(fields.get("offsetsBytes", 0)),
                 ends_chain=bool(fields.get("endsChain")),
                 is_too_large=bool(fields.get("tooLarge")),
             )

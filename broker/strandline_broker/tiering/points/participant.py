@@ -160,7 +160,9 @@ class Participant:
         response = await self._serve(request)
         if request.name != self._newest_tail:
             return response
-        return response._replace(delay_ms=self._take_delay_ms())
+        return response._replace(
+            delay_ms=self._take_delay_ms(), offsets_bytes=self._tail_snapshots.take_used_bytes()
+        )
 
     def _take_delay_ms(self) -> int:
         """Return how long commits were delayed since the last call."""
@@ -211,6 +213,7 @@ class Participant:
     def _begin_tail(self, prepare: Request) -> Part:
         self._newest_tail = prepare.name
         self._take_delay_ms()  # The pauses of points do not count against tails.
+        self._tail_snapshots.take_used_bytes()  # Nor does an attempt of another writer.
         return TailPart(self._broker_id, self._tiering, self._clock, prepare, self._tail_snapshots)
 
     def end_attempts(self) -> None:

@@ -84,11 +84,17 @@ class TailAttempt(BaseAttempt):
         self._released_digests: dict[int, str] = {}
         self._object_sizes: dict[int, tuple[int, ...]] = {}
         self._delays_ms: Counter[int] = Counter()
+        self._offsets_bytes: Counter[int] = Counter()
 
     @property
     def delay_s(self) -> float:
         """The longest time for which any broker has delayed commits."""
         return max(self._delays_ms.values(), default=0) / 1000
+
+    @property
+    def offsets_bytes(self) -> int:
+        """The largest size that the snapshots of offsets have had on any broker."""
+        return max(self._offsets_bytes.values(), default=0)
 
     @property
     def has_stored_objects(self) -> bool:
@@ -128,6 +134,7 @@ class TailAttempt(BaseAttempt):
     def _check_responses(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():
             self._delays_ms[broker_id] += response.delay_ms
+            self._offsets_bytes[broker_id] += response.offsets_bytes
             if response.digest:
                 self._released_digests[broker_id] = response.digest
             if response.object_sizes:

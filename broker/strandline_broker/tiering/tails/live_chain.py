@@ -93,9 +93,13 @@ class LiveChain:
                 f"the restore point has {MAX_CHAIN_TAILS:,} tails; lower tiering_restore_point_interval_ms"
             )
 
+    def is_before_takeover(self, takeover_epoch: int) -> bool:
+        """Return whether the cluster has taken over the bucket since the point, which may then be another cluster's."""
+        return self.point.name.epoch < takeover_epoch
+
     def check_point(self, now_ms: int, takeover_epoch: int) -> None:
         """Raise ChainEndedError if a restore may be unable to use the point."""
-        if self.point.name.epoch < takeover_epoch:
+        if self.is_before_takeover(takeover_epoch):
             raise ChainEndedError("the cluster has taken over the bucket since the last restore point")
         if now_ms > self.point.expires_at_ms:
             raise ChainEndedError("the restore point has expired")

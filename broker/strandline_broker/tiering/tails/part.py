@@ -57,6 +57,7 @@ class SnapshotCache:
 
     def __init__(self) -> None:
         self._snapshots: dict[PartitionId, _Snapshot] = {}
+        self._used_bytes = 0
 
     def keep_unchanged(self, slots: Mapping[PartitionId, Slot[Any]]) -> dict[PartitionId, Sequence[bytes]]:
         """Forget the snapshots that are outdated or belong to other slots, and return the rest."""
@@ -72,6 +73,15 @@ class SnapshotCache:
     def add(self, key: PartitionId, snapshot: _Snapshot) -> None:
         """Keep a snapshot until its offsets change."""
         self._snapshots[key] = snapshot
+
+    def note_use(self, parts: Sequence[bytes]) -> None:
+        """Count a snapshot that a tail will store, whether it is new or unchanged."""
+        self._used_bytes += sum(map(len, parts))
+
+    def take_used_bytes(self) -> int:
+        """Return the size of the snapshots that were used since the last call."""
+        used_bytes, self._used_bytes = self._used_bytes, 0
+        return used_bytes
 
 
 class TailPartitions(FrozenPartitions):
@@ -208,11 +218,14 @@ class TailPart:
         self._pieces_bytes += len(piece.data)
 
     async def _encode_offsets(self) -> None:
+        for parts in self._snapshots.values():
+            self._cache.note_use(parts)
         for key, (capture, snapshot) in self._captures.items():
             name = OffsetsName(snapshot.leader_epoch, self._name.sequence)
             encoded = await capture.encode(name, self._clock.now_ms())
             self._snapshots[key] = encoded.parts
             self._cache.add(key, snapshot._replace(parts=encoded.parts))
+            self._cache.note_use(encoded.parts)
             await asyncio.sleep(0)  # Each capture has its own time limit, and there can be many.
 
     async def _store_object(self, snapshots: Mapping[PartitionId, Sequence[bytes]]) -> None:

@@ -18,6 +18,7 @@ from strandline_broker.tiering.points.messages import AttemptError, ChainEndedEr
 from strandline_broker.tiering.tails.attempt import TailAttempt
 from strandline_broker.tiering.tails.keeper import NO_USABLE_POINT
 from strandline_broker.tiering.tails.live_chain import LiveChain, Start
+from strandline_broker.tiering.tails.throttle import Throttle
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.network.backoff import Backoff
 from strandline_tiered.formats.envelope import FormatError
@@ -49,11 +50,6 @@ WASTEFUL_RETRY_SHARE = 0.2
 
 Each attempt uploads the whole backlog again, so this keeps the wasted bytes proportional to the backlog.
 """
-DELAY_SHARE = 0.01
-"""The share of the time that pauses may take in which a commit waits."""
-DELAY_ALLOWANCE_S = 2.0
-"""Such pauses may exceed their share by this much, so that a few slow ones postpone no tail."""
-_THROTTLED = "each one delays commits for long, so the next one waits; look for a slow broker"
 
 
 class TailWriter:
@@ -85,12 +81,11 @@ class TailWriter:
         self._request_point = request_point
         self._clock = clock
         self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        self._throttle = Throttle(clock)
         # Whether the last attempt stored objects that belong to no tail.
         self._has_wasted_upload = False
         # Whether an attempt since the last tail was abandoned for a DeleteRecords request.
         self._has_yielded_to_deletion = False
-        # The monotonic time at which the delays of commits so far will be within their share.
-        self._delays_within_share_at = 0.0
 
     async def run(self) -> None:
         """Take tails until cancelled. Returns at once if they are off."""
@@ -135,20 +130,21 @@ class TailWriter:
             pause_s = self._backoff.next_s()
             if chain is not None and self._has_wasted_upload:
                 pause_s = max(pause_s, WASTEFUL_RETRY_SHARE * (began - chain.advanced_at))
-        wait_for_delays_s = (
-            self._delays_within_share_at - DELAY_ALLOWANCE_S / DELAY_SHARE - self._clock.monotonic()
-        )
-        term.note_postponement(_THROTTLED, wait_for_delays_s - max(pause_s, 0.0))
-        return max(pause_s, wait_for_delays_s)
+        wait = self._throttle.wait()
+        term.note_postponement(wait.reason, wait.seconds - max(pause_s, 0.0))
+        return max(pause_s, wait.seconds)
 
     def _note_chain_end(self, term: Term, point: Point | None, error: ChainEndedError) -> None:
         """End the chain of `point`. If a newer point has arrived meanwhile, the next turn decides again."""
         self._links.close()
         if term.chain is None or term.chain.point is not point:
             return
+        is_before_takeover = term.chain.is_before_takeover(self._tiering.store.ownership.takeover_epoch)
         self._keeper.end_chain(term, str(error))
         if isinstance(error, ChainTooLargeError):
             self._keeper.note_too_large(term)
+        if is_before_takeover:
+            self._request_point()  # Until that point, a restore returns the other cluster's state.
 
     def _note_failure(self, term: Term, problem: str, began: float) -> None:
         term.note_failure(problem, began)
@@ -195,7 +191,7 @@ class TailWriter:
         """Add a tail to the chain. Raises AttemptError, ObjectStoreError."""
         self._has_wasted_upload = False
         if self._keeper.is_stale(chain):
-            raise ChainEndedError(term.failure or "the last tail is too old")
+            raise ChainEndedError(term.failure or term.postponement or "the last tail is too old")
         async with self._order.turn_to_cut(term.epoch) as name:
             self._check_chain(term, chain)
             taken_at, taken_at_ms = self._clock.monotonic(), self._clock.now_ms()
@@ -213,11 +209,12 @@ class TailWriter:
             try:
                 await attempt.cut()
             finally:
-                self._note_delay(attempt.delay_s)
+                self._throttle.note_delay(attempt.delay_s)
         try:
             await attempt.collect()
         finally:
             self._has_wasted_upload = attempt.has_stored_objects  # until the `.tail` object is stored
+            self._throttle.note_offsets(attempt.offsets_bytes, taken_at)
         tail = attempt.result(taken_at_ms)
         self._check_chain(term, chain, tail.head.size)
         await put_verified(self._tiering.store, name.tail_key(self._tiering.cluster_id), (encode_tail(tail),))
@@ -233,11 +230,6 @@ class TailWriter:
             raise AttemptError("the writer or the chain has changed")
         chain.check_point(self._clock.now_ms(), self._tiering.store.ownership.takeover_epoch)
         chain.check_room(tail_bytes)
-
-    def _note_delay(self, delay_s: float) -> None:
-        self._delays_within_share_at = (
-            max(self._delays_within_share_at, self._clock.monotonic()) + delay_s / DELAY_SHARE
-        )
 
     async def _compare_with_listing(self, term: Term, chain: LiveChain) -> None:
         """Once in each interval between points, load the chain again if it has lost an object. Raises ObjectStoreError."""
