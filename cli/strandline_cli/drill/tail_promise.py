@@ -41,7 +41,7 @@ async def read_chain(
     Raises FormatError, ObjectStoreError.
     """
     tail = await load_tail(source.bucket, source.cluster_id, head.name)
-    cuts, _ = await load_parts(source.bucket, source.cluster_id, point)
+    cuts, _ = await load_parts(source.bucket, source.cluster_id, point, with_offsets=False)
     keys_by_id: dict[UUID, TopicKeys] = {topic.keys.topic_id: topic.keys for topic in topics}
     partitions = {
         keys_by_id[topic_id].partition(index): PromisedPartition(snapshot=snapshot)

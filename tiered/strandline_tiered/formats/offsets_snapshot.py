@@ -142,11 +142,12 @@ class OffsetsEncoder:
 def decode_offsets(data: bytes) -> OffsetsSnapshot:
     """Decode a snapshot. Raises FormatError or its subclass UnsupportedVersion."""
     fields = envelope.decode(MAGIC, VERSION, data)
+    decoder = _GroupDecoder()
     snapshot = OffsetsSnapshot(
         partition=fields.number("partition"),
         name=OffsetsName(fields.number("leaderEpoch"), fields.number("sequence")),
         end_offset=fields.number("endOffset"),
-        groups={group: _decode_group(group, topics) for group, topics in fields.mapping("groups").items()},
+        groups={group: decoder.decode(group, topics) for group, topics in fields.mapping("groups").items()},
         written_at_ms=fields.number("writtenAtMs"),
     )
     fields.end()
@@ -170,28 +171,52 @@ def peek_end_offset(head: bytes) -> int | None:
     return None if match is None else int(match[1])
 
 
-def _decode_group(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:
-    """Validate and convert the JSON value of one group. Raises FormatError."""
-    offsets: dict[TopicPartition, CommittedOffset] = {}
-    for topic, partitions in _require_object(topics, group).items():
-        for text, committed in _require_object(partitions, f"{group}.{topic}").items():
-            where = f"{group}.{topic}.{text}"
+class _GroupDecoder:
+    """Converts the groups of one snapshot. Many groups read the same partitions, so they share the keys and topic ids."""
+
+    def __init__(self) -> None:
+        self._partitions: dict[tuple[str, str], TopicPartition] = {}
+        self._topic_ids: dict[str, UUID] = {}
+
+    def decode(self, group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:
+        """Validate and convert the JSON value of one group. Raises FormatError."""
+        offsets: dict[TopicPartition, CommittedOffset] = {}
+        for topic, partitions in _require_object(topics, group).items():
+            for text, committed in _require_object(partitions, f"{group}.{topic}").items():
+                where = f"{group}.{topic}.{text}"
+                partition = self._partition(topic, text, where)
+                offsets[partition] = self._committed(committed, where)
+        return offsets
+
+    def _partition(self, topic: str, text: str, where: str) -> TopicPartition:
+        partition = self._partitions.get((topic, text))
+        if partition is None:
             if not _PARTITION.fullmatch(text) or int(text) > MAX_PARTITION:
                 raise FormatError(f"SLGO.{where}: invalid partition number")
-            if not isinstance(committed, list) or len(committed) != len(CommittedOffset._fields):
-                raise FormatError(f"SLGO.{where}: {committed!r} is not a committed offset")
-            offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, topic_id = committed
-            if not isinstance(metadata, str):
-                raise FormatError(f"SLGO.{where}: metadata {metadata!r}")
-            offsets[TopicPartition(topic, int(text))] = CommittedOffset(
-                envelope.number(offset, where),
-                envelope.number(leader_epoch, where, least=_UNSET),
-                metadata,
-                envelope.number(committed_at_ms, where, least=_UNSET),
-                envelope.number(expires_at_ms, where, least=_UNSET),
-                None if topic_id is None else envelope.uuid(topic_id, where),
-            )
-    return offsets
+            partition = self._partitions[topic, text] = TopicPartition(topic, int(text))
+        return partition
+
+    def _committed(self, committed: object, where: str) -> CommittedOffset:
+        if not isinstance(committed, list) or len(committed) != len(CommittedOffset._fields):
+            raise FormatError(f"SLGO.{where}: {committed!r} is not a committed offset")
+        offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, topic_id = committed
+        if not isinstance(metadata, str):
+            raise FormatError(f"SLGO.{where}: metadata {metadata!r}")
+        return CommittedOffset(
+            envelope.number(offset, where),
+            envelope.number(leader_epoch, where, least=_UNSET),
+            metadata,
+            envelope.number(committed_at_ms, where, least=_UNSET),
+            envelope.number(expires_at_ms, where, least=_UNSET),
+            None if topic_id is None else self._topic_id(topic_id, where),
+        )
+
+    def _topic_id(self, text: object, where: str) -> UUID:
+        if isinstance(text, str) and text in self._topic_ids:
+            return self._topic_ids[text]
+        topic_id = envelope.uuid(text, where)
+        self._topic_ids[str(topic_id)] = topic_id
+        return topic_id
 
 
 def _require_object(value: object, where: str) -> dict[str, object]:

@@ -173,8 +173,11 @@ def encode_part(
     return envelope.seal_with_head(PART_MAGIC, VERSION, head, snapshots)
 
 
-def decode_part(name: PointName, data: bytes) -> Part:
-    """Decode a part of the point `name`. Raises FormatError or its subclass UnsupportedVersion."""
+def decode_part(name: PointName, data: bytes, *, with_offsets: bool = True) -> Part:
+    """Decode a part of the point `name`. Raises FormatError or its subclass UnsupportedVersion.
+
+    Without `with_offsets`, the snapshots are left out, and only the part's checksum verifies them.
+    """
     fields, body = envelope.unseal_with_head(PART_MAGIC, VERSION, data)
     position = 0
     try:
@@ -185,8 +188,9 @@ def decode_part(name: PointName, data: bytes) -> Part:
         }
         offsets = {}
         for topic_id, size in fields["offsets"]:
-            snapshot = decode_offsets(bytes(body[position : position + size]))
-            offsets[envelope.uuid(topic_id, "topic id"), snapshot.partition] = snapshot
+            if with_offsets:
+                snapshot = decode_offsets(bytes(body[position : position + size]))
+                offsets[envelope.uuid(topic_id, "topic id"), snapshot.partition] = snapshot
             position += size
         if (fields["epoch"], fields["sequence"]) != name or position != len(body):
             raise FormatError("it belongs to another point, or has extra bytes")
@@ -269,10 +273,13 @@ async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
             raise FormatError(f"the .point object is missing from {prefix}, where {key} remains")
 
 
-async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part:
+async def load_parts(
+    store: ObjectStore, cluster_id: UUID, point: Point, *, with_offsets: bool = True
+) -> Part:
     """Read the part of every broker of a point, and merge the parts into one.
 
-    The cuts of the partitions that the point does not cover are omitted. Raises FormatError with the key, NoSuchObject,
+    The cuts of the partitions that the point does not cover are omitted. Decoding the offsets of a whole cluster can take
+    seconds, so a caller that needs only the cuts turns off `with_offsets`. Raises FormatError with the key, NoSuchObject,
     Rejected, Unavailable.
     """
     cuts: dict[PartitionId, Cut] = {}
@@ -280,7 +287,7 @@ async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part
     for broker_id in point.brokers:
         key = point.name.part_key(cluster_id, broker_id)
         try:
-            part = decode_part(point.name, await store.get(key))
+            part = decode_part(point.name, await store.get(key), with_offsets=with_offsets)
         except FormatError as error:
             raise type(error)(f"{key}: {error}") from error
         cuts |= {partition: cut for partition, cut in part.cuts.items() if partition not in point.uncovered}

@@ -135,7 +135,7 @@ class Verifier:
             await for_each(listings, self._check, at_once=self._at_once)
         if topic is None:
             for listed_cluster_id in sorted(self._cluster_ids):
-                await self.check_point(listed_cluster_id)
+                await self.check_point(listed_cluster_id, decodes_offsets=True)
                 await self._check_tails(listed_cluster_id)
         return self.totals
 
@@ -153,11 +153,13 @@ class Verifier:
 
     # -- restore points ------------------------------------------------------------------------------------------------
 
-    async def check_point(self, cluster_id: UUID) -> PointName | None:
+    async def check_point(self, cluster_id: UUID, *, decodes_offsets: bool = False) -> PointName | None:
         """Check a cluster's highest point, its parts, and the objects that no newer manifest references.
 
         A running cluster deletes the objects of a point once it has stored a higher point. Findings are therefore
         reported only if no higher point appeared during the check. Otherwise the higher point is checked instead.
+
+        A checksum covers the group offsets. `decodes_offsets` also decodes them, which would stall a broker's event loop.
 
         Returns the name of the last point checked, or None if there is no readable point. Raises Rejected, Unavailable.
         """
@@ -174,7 +176,7 @@ class Verifier:
                 self._record_unusable_point(unconfirmed_findings)
                 return checked_name
             checked_name = point.name
-            unconfirmed_findings = await self._findings_of_point(cluster_id, point)
+            unconfirmed_findings = await self._findings_of_point(cluster_id, point, decodes_offsets)
             if not unconfirmed_findings:
                 return checked_name
         # Every attempt saw a new point, so no finding was confirmed.
@@ -184,9 +186,11 @@ class Verifier:
         for finding in sorted(findings):
             self.record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
 
-    async def _findings_of_point(self, cluster_id: UUID, point: Point) -> list[Finding]:
+    async def _findings_of_point(
+        self, cluster_id: UUID, point: Point, decodes_offsets: bool
+    ) -> list[Finding]:
         try:
-            cuts = (await load_parts(self._store, cluster_id, point)).cuts
+            cuts = (await load_parts(self._store, cluster_id, point, with_offsets=decodes_offsets)).cuts
         except (FormatError, NoSuchObject) as error:
             return [Finding(point.name.key(cluster_id), f"a part is missing or damaged: {error}")]
         findings: list[Finding] = []

@@ -263,7 +263,7 @@ async def write_after_expiry(
                 late_manifests.append(_LateManifest(partition.keys, manifest))
     if not late_manifests:
         return None
-    cuts = (await load_parts(store, cluster_id, point)).cuts
+    cuts = (await load_parts(store, cluster_id, point, with_offsets=False)).cuts
     late_manifests.sort(key=lambda late: late.manifest.written_at_ms, reverse=True)
     for late in late_manifests:
         if not await _proves_late_write(store, point, cuts, late):

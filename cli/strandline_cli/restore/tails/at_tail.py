@@ -103,7 +103,9 @@ class ChainRestore:
         return f"{self._key_of(unjoined.tail)} does not continue the records of {keys.topic}-{keys.partition}"
 
     async def _read_manifests(self) -> None:
-        cuts = (await load_parts(self._source.bucket, self._source.cluster_id, self._point)).cuts
+        cuts, _ = await load_parts(
+            self._source.bucket, self._source.cluster_id, self._point, with_offsets=False
+        )
         remaining = (partition for partition in cuts if partition[0] in self._extender.topics)
 
         async def work() -> None:
