@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 CACHE_TTL_S: Final = 5.0
-"""How long the result is cached. Computing it takes about a second per million committed offsets."""
+"""How long the result is cached. Computing it visits every committed offset (see `recent_lags`)."""
 OVERDUE_AFTER_S: Final = 60.0
 MAX_LAGS: Final = 10_000
 """Maximum number of (group, topic) pairs reported. The largest lags are kept."""

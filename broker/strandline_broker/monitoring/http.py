@@ -35,6 +35,7 @@ from strandline_broker.monitoring.metrics import (
 )
 from strandline_broker.monitoring.overview import Overview
 from strandline_broker.monitoring.problem_report import move_report, problem_report, verification_report
+from strandline_broker.monitoring.recent_lags import RecentLags
 from strandline_broker.monitoring.reports import RateSampler, TierReport, report, storage_report
 from strandline_broker.seams.waiting import Pacer
 from strandline_broker.tasks import in_groups
@@ -55,6 +56,10 @@ HTTP_IDLE_S: Final = 60.0
 """Idle timeout of a connection, both before its first request and between requests."""
 CACHE_TTL_S: Final = 1.0
 """How long a response is cached."""
+_SCRAPE_LAG_WAIT_S: Final = 5.0
+"""How long a scrape waits for new lags. It is half of Prometheus' default timeout."""
+_OVERVIEW_LAG_WAIT_S: Final = 0.25
+"""The same for the overview, whose caller may wait only for `overview.UNRESPONSIVE_TIMEOUT_S`."""
 _SAMPLE_INTERVAL_S = 5.0
 """How often the partitions' rates are sampled and unused connections are closed."""
 # Partitions processed before yielding to the event loop. A step takes less than a millisecond.
@@ -116,12 +121,13 @@ class HttpServer:
         self._awaiting_request: dict[web.RequestHandler, float] = {}
         now = broker.clock.monotonic
         self._reasons = _Cached(self._find_reasons, now, ttl_s)
-        self._lags = _Cached(
+        self._lags = RecentLags(
             group_lag.GroupLags(broker).compute, now, group_lag.CACHE_TTL_S if ttl_s else 0.0
         )
+        self._overview_lag_wait_s = _OVERVIEW_LAG_WAIT_S if ttl_s else None
         self._metrics_body = _Cached(self._render, now, ttl_s)
         self._rows = _Cached(self._report, now, ttl_s)
-        self._overview = Overview(broker, self._sampler, self._lags.get, in_groups, self._report)
+        self._overview = Overview(broker, self._sampler, self._overview_lags, in_groups, self._report)
         self._shares = _Cached(self._overview.share, now, ttl_s)
         self._overviews = _Cached(self._overview.build, now, ttl_s, lambda: self._overview.min_ttl_s)
         self._problems = _Cached(self._report_problems, now, ttl_s)
@@ -206,6 +212,7 @@ class HttpServer:
         if self._runner is not None:
             await self._runner.cleanup()
         await self._overview.close()
+        await self._lags.close()
 
     async def _sample(self) -> None:
         """Periodically sample the rates of partitions, and close unused connections."""
@@ -244,6 +251,17 @@ class HttpServer:
             return web.Response(body=overview.plain, content_type="application/json", headers=headers)
         headers["Content-Encoding"] = "gzip"
         return web.Response(body=overview.compressed, content_type="application/json", headers=headers)
+
+    async def _overview_lags(self) -> group_lag.Lags:
+        """Return recent lags. The page cannot show that they are unknown, so this waits if there are none."""
+        lags = await self._lags.get(self._overview_lag_wait_s)
+        if lags is None:
+            lags = await self._lags.get(None)
+        if lags is None:
+            raise web.HTTPInternalServerError(
+                text="cannot compute consumer lag; the broker's log has the cause\n"
+            )
+        return lags
 
     async def _show_topic(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
@@ -321,13 +339,7 @@ class HttpServer:
 
     async def _render(self) -> bytes:
         """Return the body of `/metrics`. The values are copied on the event loop, and a thread formats them."""
-        # A failure to compute the lag must not fail the scrape, so the lag metrics are then left out.
-        lags = None
-        try:
-            lags = await self._lags.get()
-        except Exception:
-            # The other metrics are needed most when something is wrong.
-            logger.exception("cannot compute consumer lag")
+        lags = await self._lags.get(_SCRAPE_LAG_WAIT_S)
         snapshot = begin_snapshot(self._broker)
         async for some_partitions in in_groups(self._broker.replicas):
             count_partitions(snapshot, some_partitions)
