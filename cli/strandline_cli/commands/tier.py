@@ -136,8 +136,14 @@ def list_bucket(
     names = dict.fromkeys(f"topic/{overview.keys.topic}" for overview in topics)
     if print_object(JSON if as_json else output, overview_object(topics, chains), names):
         return
-    for line in overview_lines(topics, chains):
+    # A cluster keeps one tombstone for every topic that it has ever purged.
+    shown = [overview for overview in topics if topic is not None or not overview.is_swept]
+    for line in overview_lines(shown, chains):
         click.echo(line)
+    if len(shown) < len(topics):
+        click.echo(
+            f"\nnot shown: {plural(len(topics) - len(shown), 'purged topic')}; -o name lists all topics"
+        )
     if len(clusters) > 1:
         click.echo(
             "\nclusters in this bucket:\n" + "\n".join(f"  {describe(cluster)}" for cluster in clusters)
@@ -410,6 +416,8 @@ def _topic_state(topic: TopicOverview) -> str:
     manifest = topic.manifest
     if manifest is None:
         return "no topic manifest in the bucket yet"
+    if topic.is_swept:
+        return "purged"
     state = f"{plural(manifest.partitions, 'partition')}, {plural(manifest.replicas, 'replica')}"
     if manifest.deleted_at_ms is not None:
         return f"deleted at {time_of(manifest.deleted_at_ms)}"

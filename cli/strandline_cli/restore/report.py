@@ -380,12 +380,13 @@ class Report:
         yield from ("", self._verdict, *map(str, self.gaps.ranges), *self.notes)
         if offsets.keys is None:
             yield "the bucket has no group offsets"
-        for label, why in self.copy.topics.skipped:
-            if label in self._deleted_labels:
+        skipped, deleted = dict(self.copy.topics.skipped), set(self._deleted_labels)
+        for label in self._skipped_labels:
+            if label in deleted:
                 yield f"{label}: stays deleted"
             else:
-                yield f"{label}: not restored, {why}"
-        if any(why == DELETED for _, why in self.copy.topics.skipped):
+                yield f"{label}: not restored, {skipped[label]}"
+        if any(skipped[label] == DELETED for label in self._skipped_labels):
             yield "--topic NAME-ID undeletes a topic that is not purged yet; --include-deleted, all whose names are free"
         yield from (f"warning: {warning}" for warning in self.warnings)
         if any(access):

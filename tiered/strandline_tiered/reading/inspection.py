@@ -35,7 +35,7 @@ from strandline_tiered.formats.keys import (
 from strandline_tiered.formats.manifest import NO_TIMESTAMP, Entry, Manifest, PageRef
 from strandline_tiered.formats.manifest_format import decode_manifest, load_page
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
-from strandline_tiered.formats.topic_manifest import TopicManifest
+from strandline_tiered.formats.topic_manifest import FINAL, TopicManifest
 from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState, uncollected
 from strandline_tiered.protocol.newest_objects import offsets_of, topic_manifest_of
 from strandline_tiered.reading.listing import Grouping, Listing, PartitionListing, TopicListing
@@ -156,6 +156,11 @@ class TopicOverview:
     manifest: TopicManifest | None = None
     problem: str = ""
     partitions: list[PartitionOverview] = field(default_factory=list)
+
+    @property
+    def is_swept(self) -> bool:
+        """Whether the topic is purged, and only its final tombstone remains."""
+        return self.manifest is not None and self.manifest.name == FINAL and not self.partitions
 
 
 async def read_overview(

@@ -35,6 +35,7 @@ from strandline_tiered.formats.keys import (
 )
 from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
 from strandline_tiered.formats.restore_point import Point, load_newest_point, load_parts
+from strandline_tiered.formats.topic_manifest import FINAL
 from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest
 from strandline_tiered.reading.inspection import (
     newest_manifest,
@@ -276,6 +277,8 @@ class Verifier:
             return
         except NoSuchObject:
             return  # A newer manifest has replaced it since it was listed.
+        if name == FINAL and not listing.partitions:
+            return  # Every purged topic leaves this tombstone permanently.
         if manifest.deleted_at_ms is not None:
             self.record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
         elif listing.partitions and max(listing.partitions) >= manifest.partitions:

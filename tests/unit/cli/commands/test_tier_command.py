@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 from click.testing import CliRunner, Result
@@ -20,6 +21,9 @@ from tests.harness.tiered.bucket_support import (
 from tests.harness.tiered.stored_tails import name_of, piece, put_point, put_tail, time_of
 
 from strandline_cli.main import main
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.formats.topic_manifest import final_tombstone
+from strandline_tiered.protocol.newest_objects import write_topic_manifest
 from strandline_tiered.stores.directory_store import DirectoryStore
 
 KEYS = ORDERS.partition(0)
@@ -188,3 +192,21 @@ def test_ls_and_verify_name_the_object_that_breaks_the_chain(bucket_with_tails: 
 
 def test_scrub_does_not_take_tails_for_leftovers(bucket_with_tails: Path) -> None:
     assert "/tails/" not in tier("scrub", "--bucket", str(bucket_with_tails), "--json").output
+
+
+def test_the_purged_topics_of_years_do_not_bury_the_output(bucket: Path, tmp_path: Path) -> None:
+    async def purge_topics() -> None:
+        for number in range(3):
+            keys = TopicKeys(OLD, f"scratch{number}", UUID(int=number + 1))
+            await write_topic_manifest(DirectoryStore(bucket), keys, final_tombstone(keys))
+
+    asyncio.run(purge_topics())
+    restore = ("restore", "--from", str(OLD), "--data-dir", str(tmp_path / "new"), "--dry-run")
+    for words in (("ls",), ("verify",), restore):
+        result = tier(*words, "--bucket", str(bucket))
+        assert result.exit_code == 0, result.output
+        assert "scratch" not in result.output
+    assert "3 purged topics" in tier("ls", "--bucket", str(bucket)).output
+    assert tier("ls", "--bucket", str(bucket), "--json").output.count("scratch") == 3
+    named = tier("ls", "--bucket", str(bucket), "--topic", "scratch0").output
+    assert f"topic scratch0 ({UUID(int=1)}): purged" in named
