@@ -378,6 +378,12 @@ class Partition:
         if self.probe is not None:
             self.probe.after_lead(self, is_new_epoch=True)
 
+    @property
+    def waits_for_bucket(self) -> bool:
+        """Whether this broker leads, but rejects appends until it has aligned or compared its log with the bucket."""
+        awaits_comparison = self.tier is not None and self.tier.awaits_comparison
+        return self.is_leader and (self.alignment is _ALIGNING_LOG or awaits_comparison)
+
     def await_alignment(self) -> None:
         """Stop serving, because this leader has requested an epoch in which the bucket's records replace its log."""
         self.alignment = Alignment.LOG

@@ -119,6 +119,17 @@ async def test_a_replica_fetch_on_a_client_listener_is_rejected(tmp_path: Path) 
         await client.close()
 
 
+async def test_a_leader_that_waits_for_the_bucket_does_not_hint_at_itself(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as made, running(made) as broker:
+        await made.create_topic("t")
+        await leads(broker, "t")
+        broker.replicas.find("t", 0).await_alignment()
+        client = await made.connect(broker)
+        rejected = row(await client.ask(ApiKey.PRODUCE, 10, produce("t", {0: batch(b"x")})))
+        assert rejected.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+        assert rejected.current_leader.leader_id == -1
+
+
 async def test_wrong_brokers_epochs_topics_and_offsets_get_their_error_codes(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made, running(made) as zero, running(made, broker_id=1) as one:
         await made.create_topic("t", 2)

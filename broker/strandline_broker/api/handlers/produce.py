@@ -697,7 +697,9 @@ class ProduceHandler:
             partition.note_rejected(error.code)
             self.failures.produce_failed(partition, error.code, error.message)
         leader = None
-        if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+        # franz-go 1.21 follows a hint without any backoff, so a leader that may reject batches for long names no leader.
+        is_waiting_leader = partition is not None and partition.waits_for_bucket
+        if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER and not is_waiting_leader:
             leader = self._hint_at_leader(connection, operation, key, row.index)
         if operation.acks == 0:
             # As in Kafka, closing the connection is the only way to report an error with acks=0.
