@@ -1,6 +1,6 @@
 """Compares a new cluster with one that ordinary applications have used for a week: `python -m benchmarks.old_cluster`.
 
-`tests/real/old_cluster` builds both clusters. The parts are:
+Unlike the experiment `old-cluster` of `benchmarks.run`, it runs the applications' full load by default. The parts are:
 
     pauses     Three brokers are restarted one after another, and then killed one after another. A pause is the longest
                operation of a client until all leaderships have returned. `tests/crash/pause_probes.py` has the clients.
@@ -13,107 +13,27 @@ from __future__ import annotations
 
 import argparse
 import os
-import signal
 import tempfile
-import time
 from functools import partial
 from pathlib import Path
 
-from tests.crash import restarts
-from tests.crash.pause_probes import KINDS, Probes
-from tests.real.children import wait_until
-from tests.real.clients.cluster_view import Observer, View
-from tests.real.clusters import BROKERS, KafkaCluster
-from tests.real.old_cluster import bucket, builder, workload
-from tests.real.old_cluster.cleanings import RULES
-from tests.real.old_cluster.commits import LogName
-from tests.real.old_cluster.history import History
-from tests.real.old_cluster.segments import Volumes
+from tests.crash.pause_probes import KINDS
+from tests.real.old_cluster import builder, workload
 
 from benchmarks import report
 from benchmarks.experiment import FSYNC, Values, Workspace
 from benchmarks.experiments import failover
+from benchmarks.experiments.old_cluster import measure_kafka, measure_pauses
 from strandline_broker.compiled.form import FORM
 
 Columns = dict[str, Values]
 """The longest pause of each kind of client, by the title of a column."""
 
-_EVENTS = {"restart": signal.SIGTERM, "kill": signal.SIGKILL}
 _PARTS = ("pauses", "kafka", "failover")
-_KAFKA_KINDS = ("streams_group", "group", "slowest_group")
-_CALM_S = 3.0
-
-
-def measure_pauses(directory: Path, age: str, age_ms: int, *, is_light: bool) -> Columns:
-    """Return the pauses of a cluster in each event, and print them with those of an undisturbed period."""
-    columns = {}
-    with (
-        Workspace(directory, age_ms=age_ms).cluster(FSYNC) as cluster,
-        Probes(cluster.bootstrap, bucket.count_objects(age_ms), is_light=is_light) as probes,
-    ):
-        restarts.await_preferred_leaders(cluster)
-        probes.wait_until_served()
-        began = time.monotonic()
-        time.sleep(_CALM_S)
-        _print_values(f"{age}, undisturbed", probes.longest_s(began))
-        for event, number in _EVENTS.items():
-            began, lost_before = time.monotonic(), probes.lost_transactions
-            restarts.restart_all(cluster, number)
-            probes.wait_until_served()
-            columns[f"{age}, {event}"] = probes.longest_s(began)
-            lost = probes.lost_transactions - lost_before
-            _print_values(f"{age}, {event}, {lost} timed-out transactions", probes.longest_s(began))
-    return columns
-
-
-def measure_kafka(directory: Path, age: str, age_ms: int) -> Columns:
-    """Return the time that Kafka's group coordinators need to load."""
-    cluster = KafkaCluster(directory, "Kafka", size=1)
-    try:
-        cluster.start()
-        builder.create_topics(cluster.bootstrap, 1, is_kafka=True)
-        builder.wait_for_logs([cluster.data_directory(0)], cluster.bootstrap)
-        pid = cluster.signal(0, signal.SIGTERM)
-        wait_until(lambda: cluster.pid_of(0) != pid, "Kafka's exit")
-        if age_ms:
-            _age_group_logs(Volumes([cluster.data_directory(0)], is_kafka=True), age_ms)
-        cluster.revive(0)
-        with Probes(cluster.bootstrap, 1, _KAFKA_KINDS) as probes:
-            leads = Observer(cluster, 0).wait_until(_has_leaders, "leaders", timeout_s=600)
-            probes.wait_until_served()
-            ends = dict.fromkeys(_KAFKA_KINDS, leads)
-            for pause in probes.pauses(leads):
-                if pause.began < leads:
-                    ends[pause.kind] = max(ends[pause.kind], pause.began + pause.length_s)
-    finally:
-        cluster.discard()
-    values = {kind: end - leads for kind, end in ends.items()}
-    _print_values(f"{age}, Kafka", values)
-    return {f"{age}, Kafka": values}
-
-
-def _has_leaders(view: View) -> bool:
-    return bool(view.brokers) and all(partition.leader >= 0 for partition in view.partitions)
-
-
-def _age_group_logs(volumes: Volumes, age_ms: int) -> None:
-    """Write every third log of the groups, including that of the exactly-once application."""
-    streams_log = volumes.layout.group_log(workload.STREAMS_GROUP)
-
-    def moves_with_streams(log: LogName) -> bool:
-        return log.topic == streams_log.topic and (log.partition - streams_log.partition) % BROKERS == 0
-
-    History(volumes, age_ms).write_coordinators(RULES["kafka"], moves_with_streams)
-    volumes.save_checkpoints()
-    os.sync()
-
-
-def _print_values(title: str, values: Values) -> None:
-    print(f"{title}:", *(f"{kind}={value:.3g}" for kind, value in values.items()), flush=True)
 
 
 def format_table(columns: Columns) -> str:
-    """Return the table of the benchmarks page."""
+    """Return a Markdown table with a row for each kind of client."""
     lines = [["longest pause (s)", *columns], ["---"] * (1 + len(columns))]
     for kind, title in KINDS.items():
         lines.append([title, *(report.format_value(values.get(kind)) for values in columns.values())])
@@ -145,7 +65,9 @@ def main() -> None:
             continue
         for age, age_ms in ages_ms.items():
             with _new_directory() as directory:
-                columns |= measure(Path(directory), age, age_ms)
+                pauses = measure(Path(directory), age, age_ms)
+            for event, pause_by_kind in pauses.items():
+                columns[f"{age}, {'Kafka' if part == 'kafka' else event}"] = pause_by_kind
     if columns:
         print(f"\n{format_table(columns)}\n")
     if "failover" in parts:

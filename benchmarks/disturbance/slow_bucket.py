@@ -56,7 +56,7 @@ class Traffic(Shared):
         # These counts include the time before that.
         ("all_requests", ctypes.c_int64),
         ("deletions", ctypes.c_int64),
-        ("stored_bytes", ctypes.c_int64),
+        ("stored_segment_bytes", ctypes.c_int64),
         ("stored_segments", ctypes.c_int64),
         ("stored_points", ctypes.c_int64),
         ("stored_tails", ctypes.c_int64),
@@ -159,8 +159,9 @@ class _Server:
         if key not in self._objects:
             bisect.insort(self._sorted_keys, key)
         self._objects[key] = data
-        self._traffic.stored_bytes += len(data)
-        self._traffic.stored_segments += key.endswith(".seg")
+        if key.endswith(".seg"):
+            self._traffic.stored_segments += 1
+            self._traffic.stored_segment_bytes += len(data)
         self._traffic.stored_points += key.endswith(".point")
         if key.endswith(TAIL_SUFFIX) and (name := parse_tail_key(key.removeprefix(f"{_PREFIX}/"))):
             self._traffic.tail_taken_at_ms = decode_tail_head(name, data).taken_at_ms

@@ -27,7 +27,7 @@ def _measure_peak(system: System, workspace: Workspace) -> Values:
         running.bucket.is_started = True
         with java_clients.services(tls.bootstrap, TOPIC, PEAK.shape, tls.certificate, tls.login) as clients:
             values = measure_peak(deployment, clients, workspace)
-            uploaded_bytes = running.bucket.stored_bytes
+            uploaded_bytes = running.bucket.stored_segment_bytes
             sent_bytes = clients.sent_records * PEAK.shape.value_bytes
         del values["jit_percent"]
         return {

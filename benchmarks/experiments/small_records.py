@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
+from tests.real import processes
 from tests.real.clients import topics
 from tests.real.clients.cluster_view import topic_of
 from tests.real.clusters import BROKERS, Cluster
 
 from benchmarks import batch_load, controls, cpu
 from benchmarks.experiment import (
+    FSYNC,
     KAFKA,
     REPLICATED,
     Experiment,
@@ -27,6 +32,16 @@ _STORED_RECORD_BYTES = 110
 """A value of 100 bytes and the other fields of its record."""
 _PACED_PER_S = 500_000
 _MIN_SHARE_OF_RATE = 0.9
+
+
+class _Run(NamedTuple):
+    """One load and its cost."""
+
+    sent: batch_load.Sent
+    per_s: float
+    cpu_s: float
+    """The CPU of all brokers, without JIT compilation."""
+    jit_percent: float
 
 
 def measure(system: System, workspace: Workspace) -> Values:
@@ -47,22 +62,36 @@ def _round(cluster: Cluster, directory: Path, records: int, *, keyed: bool) -> V
     cycle = batch_load.bursts(partitions, rate, keyed=keyed)
     stored_bytes = BROKERS * records * _STORED_RECORD_BYTES
     controls.recycle_memory(directory, stored_bytes // 2)
-    with cpu.of_cluster(cluster) as paced_use:
-        paced = batch_load.send(cluster, paced_cycle, records // 2, _PACED_PER_S)
+    paced = _send(cluster, paced_cycle, records // 2, _PACED_PER_S)
     controls.recycle_memory(directory, stored_bytes)
-    with cpu.of_cluster(cluster) as use:
-        sent = batch_load.send(cluster, cycle, records)
-    values = {"per_s": sent.records / use.elapsed_s, "cpu_s_per_million": 1e6 * use.total_s / sent.records}
+    peak = _send(cluster, cycle, records, math.inf)
+    values = {
+        "per_s": peak.per_s,
+        "cpu_s_per_million": 1e6 * peak.cpu_s / peak.sent.records,
+        "jit_percent": peak.jit_percent,
+    }
     # If the system falls behind, latency measures only the length of the run.
-    if paced.records / paced_use.elapsed_s >= _MIN_SHARE_OF_RATE * _PACED_PER_S:
-        values |= {f"p{percent}_ms": 1000 * percentile(paced.latencies_s, percent) for percent in (50, 99)}
+    if paced.per_s >= _MIN_SHARE_OF_RATE * _PACED_PER_S:
+        latencies_s = paced.sent.latencies_s
+        values |= {f"p{percent}_ms": 1000 * percentile(latencies_s, percent) for percent in (50, 99)}
     return values
+
+
+def _send(cluster: Cluster, cycle: Sequence[batch_load.Burst], records: int, per_s: float) -> _Run:
+    pids = [pid for broker in range(cluster.size) for pid in cluster.pids_of(broker)]
+    compiler_before_s = sum(map(processes.compiler_cpu_s, pids))
+    with cpu.of_cluster(cluster) as use:
+        sent = batch_load.send(cluster, cycle, records, per_s)
+    compiler_s = sum(map(processes.compiler_cpu_s, pids)) - compiler_before_s
+    cpu_s = use.total_s - compiler_s
+    return _Run(sent, sent.records / use.elapsed_s, cpu_s, 100 * compiler_s / cpu_s)
 
 
 def _rows(name: str, title: str) -> tuple[Row, ...]:
     return (
         Row(f"{name}_per_s", f"{title}: highest rate", "records/s"),
         Row(f"{name}_cpu_s_per_million", f"{title}: CPU of all brokers", "s/million"),
+        Row(f"{name}_jit_percent", f"{title}: JIT share", "%"),
         Row(f"{name}_p50_ms", f"{title}, {_PACED_PER_S:,} records/s: latency p50", "ms"),
         Row(f"{name}_p99_ms", f"{title}, {_PACED_PER_S:,} records/s: latency p99", "ms"),
     )
@@ -78,5 +107,6 @@ EXPERIMENT = Experiment(
     ),
     rows=(*_rows("unkeyed", "without keys"), *_rows("keyed", "with keys")),
     measure=measure,
-    suites={"main": (REPLICATED,), "kafka": (REPLICATED, KAFKA)},
+    suites={"page": (FSYNC, REPLICATED, KAFKA), "main": (REPLICATED,), "kafka": (REPLICATED, KAFKA)},
+    limit_s=900,
 )

@@ -47,11 +47,28 @@ class Outcome(NamedTuple):
     has_survived: bool
 
 
+class Setup(NamedTuple):
+    """The size of the load, and the brokers' intervals. The defaults are those of production.yaml."""
+
+    partitions: int
+    """Those of the plain producer's topic."""
+    tail_interval_s: int = 10
+    point_interval_s: int = 300
+
+
+class Summary(NamedTuple):
+    """The result of all rounds."""
+
+    losses_s: list[float]
+    failures: int
+    """The number of rounds with a finding."""
+
+
 class Rig:
     """A bucket, and one cluster after another in the same data directory."""
 
-    def __init__(self, work: Path, options: argparse.Namespace) -> None:
-        self._work, self._options = work, options
+    def __init__(self, work: Path, setup: Setup) -> None:
+        self._work, self._setup = work, setup
         self._bucket, self._data = work / "bucket", work / "data"
         self._journal = work / "clients"
         self._former = Contents({}, {})
@@ -59,8 +76,8 @@ class Rig:
 
     def cluster(self) -> DevCluster:
         settings = (
-            f"tiering_restore_point_interval_ms={self._options.point_interval * 1000}",
-            f"tiering_tail_interval_ms={self._options.tail_interval * 1000}",
+            f"tiering_restore_point_interval_ms={self._setup.point_interval_s * 1000}",
+            f"tiering_tail_interval_ms={self._setup.tail_interval_s * 1000}",
             "min.insync.replicas=2",
         )
         options = [word for setting in settings for word in ("--config", setting)]
@@ -69,7 +86,7 @@ class Rig:
     def create_topics(self, cluster: DevCluster) -> None:
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         topics = [NewTopic(name, point_load.PARTITIONS, BROKERS) for name in point_load.TOPICS]
-        topics.append(NewTopic(tail_load.TOPIC, self._options.partitions, BROKERS))
+        topics.append(NewTopic(tail_load.TOPIC, self._setup.partitions, BROKERS))
         for created in admin.create_topics(topics, operation_timeout=60).values():
             created.result()
 
@@ -82,10 +99,10 @@ class Rig:
             link = self._work / f"{log.parent.name}.log"
             link.unlink(missing_ok=True)
             link.hardlink_to(log)
-        with tail_load.clients(cluster.bootstrap, self._journal, self._options.partitions):
+        with tail_load.clients(cluster.bootstrap, self._journal, self._setup.partitions):
             wait_for(lambda: any(self._bucket.glob("*/points/*.point")), cluster.tail, interval_s=0.5)
             # Tails begin after the first point that covers all partitions, which a restored cluster may have to repeat.
-            if self._options.tail_interval:
+            if self._setup.tail_interval_s:
                 wait_for(lambda: any(self._bucket.glob("*/tails/*.tail")), cluster.tail, interval_s=0.5)
             return lose(cluster, bank_journal, lifetime_s)
 
@@ -106,7 +123,7 @@ class Rig:
     def examine(self, cluster: DevCluster, loss: Loss) -> tuple[list[Outcome], list[str]]:
         """Return the fate of each acknowledgement, and what is wrong with the restored data apart from its age."""
         _, findings = point_load.check_transfers(cluster.bootstrap, set())
-        contents = tail_load.read_contents(cluster.bootstrap, self._options.partitions)
+        contents = tail_load.read_contents(cluster.bootstrap, self._setup.partitions)
         if not self._former.values.items() <= contents.values.items():
             findings.append("records of the previous restore are missing")
         self._former = contents
@@ -147,8 +164,8 @@ def describe(outcomes: Sequence[Outcome], kind: str) -> str:
     return f"{survivors} of {len(of_kind)} {kind}s ({lost_s(of_kind):.1f} s lost)"
 
 
-def run(rig: Rig, rounds: int, rng: random.Random) -> bool:
-    """Print two lines for each round, and return whether the run has passed."""
+def run(rig: Rig, rounds: int, rng: random.Random) -> Summary:
+    """Lose and restore the cluster, and print two lines for each round."""
     with rig.cluster() as cluster:
         rig.create_topics(cluster)
         loss = rig.lose(cluster, rng.uniform(*LIFETIME_RANGE_S))
@@ -171,7 +188,7 @@ def run(rig: Rig, rounds: int, rng: random.Random) -> bool:
             if number < rounds:
                 loss = rig.lose(cluster, rng.uniform(*LIFETIME_RANGE_S))
     say(f"{rounds - failures} of {rounds} restores were correct; at most {max(losses_s):.1f} s were lost")
-    return not failures
+    return Summary(losses_s, failures)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -188,7 +205,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory() as directory:
         work = options.keep or Path(directory)
         work.mkdir(exist_ok=True)
-        return 0 if run(Rig(work, options), options.rounds, random.Random()) else 1
+        rig = Rig(work, Setup(options.partitions, options.tail_interval, options.point_interval))
+        return 1 if run(rig, options.rounds, random.Random()).failures else 0
 
 
 if __name__ == "__main__":

@@ -194,12 +194,12 @@ def test_a_system_in_two_suites_is_measured_once():
 
 
 def test_the_second_pass_reverses_the_order_and_omits_kafka():
-    plan = plan_run(["page", "kafka"], ["one-broker", "small-records"], None)
+    plan = plan_run(["page"], ["one-broker", "dirty"], None)
     assert [
         (experiment.name, system.label.removeprefix("Strandline ")) for experiment, system in alternate(plan)
     ] == [
         *(("one-broker", label) for label in ("Replicated", "Kafka", "Replicated")),
-        *(("small-records", label) for label in ("Replicated", "Kafka")),
+        *(("dirty", label) for label in ("Replicated", "Kafka")),
     ]
     assert alternate(plan, passes=1) == plan
 
