@@ -59,6 +59,7 @@ from strandline_operator.controller.brokers.suspension import describe_flush, is
 from strandline_operator.controller.bucket.flush import request_flush
 from strandline_operator.controller.users.user_writes import in_background
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.restore_pod import LABEL_RESTORES
 from strandline_operator.monitoring.events import EventPoster
 
 logger = logging.getLogger(__name__)
@@ -363,13 +364,15 @@ async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) 
                     "Cluster %s/%s is not the one that was deleted; nothing is purged", namespace, name
                 )
                 return
+            # A restore pod creates objects until it ends, so the last round must begin after that.
+            restore_pods, _ = await client.list("Pod", namespace, {LABEL_RESTORES: name})
             for kind in _PURGED_KINDS:
                 await _delete_all_of_kind(client, kind, namespace, name)
             await _discard_credentials(client, namespace, name, uid)
             # The Leases are removed only after the last pod has ended, because a running broker would recreate its
             # Lease.
             pods, _ = await client.list("Pod", namespace, {LABEL_CLUSTER: name})
-            if not pods:
+            if not pods and not restore_pods:
                 await _delete_all_of_kind(client, LEASE, namespace, name)
                 return
         except (ApiRejection, Unavailable) as error:

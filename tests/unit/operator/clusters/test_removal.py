@@ -16,6 +16,7 @@ from strandline_operator.controller.bucket import restore
 from strandline_operator.controller.status.conditions import conditions
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.restore_pod import LABEL_RESTORES
 from strandline_operator.monitoring.events import EventPoster
 from strandline_operator.process.uninstall import report_uninstall
 
@@ -109,6 +110,31 @@ def test_brokers_start_again_for_the_deletion_mark(monkeypatch, stateful_set, na
 def test_no_broker_starts_in_a_deleted_namespace(monkeypatch):
     events = events_of_deletion(monkeypatch, None, namespace={"deletionTimestamp": DELETED})
     assert events == ["FlushIncomplete", "NamespaceDeleted"]
+
+
+def test_a_purge_removes_what_the_restore_pod_creates_until_it_ends():
+    root = f"/apis/{API_VERSION}/namespaces/shop"
+    pod_path, slice_path = "/api/v1/namespaces/shop/pods/demo-restore-0", f"{root}/partitionsets/orders"
+
+    async def scenario():
+        api = FakeApi()
+        metadata = {"name": "demo", "deletionTimestamp": DELETED}
+        cluster = await api.put(
+            f"{root}/clusters/demo", {"metadata": metadata, "spec": {"deletionPolicy": "Delete"}}
+        )
+        await api.put(pod_path, {"metadata": {"name": "demo-restore-0", "labels": {LABEL_RESTORES: "demo"}}})
+        purge = asyncio.create_task(
+            deletion._purge(KubernetesClient(api), "shop", "demo", cluster["metadata"]["uid"])
+        )
+        await asyncio.sleep(1.2)
+        await api.put(
+            slice_path, {"metadata": {"name": "orders", "labels": {"strandline.io/cluster": "demo"}}}
+        )
+        await api.remove(pod_path)
+        await purge
+        assert slice_path not in api.objects
+
+    run_with_virtual_threads(scenario())
 
 
 @pytest.mark.parametrize(("has_leases", "reasons"), [(False, ["RestoreSkipped"]), (True, [])])
