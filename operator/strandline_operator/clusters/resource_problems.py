@@ -23,7 +23,6 @@ from strandline_operator.controller.brokers.scaling import may_remove
 from strandline_operator.controller.status.conditions import NEVER, Problem
 from strandline_operator.kubernetes.addresses import disallowed_rack_key
 from strandline_operator.kubernetes.blueprint import Blueprint
-from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.plan import Blocked
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pod_progress import (
@@ -57,7 +56,7 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
             "brokers.rackKeys, or use another label"
         )
         yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message)
-    config_mistakes = chosen_settings(blueprint.cluster.spec).problems
+    config_mistakes = blueprint.chosen_settings.problems
     if config_mistakes:
         message = f"spec.brokerConfig: {'; '.join(config_mistakes)} (brokers run without these settings)"
         yield Problem(Reason.INVALID_CONFIG, message, Effect.CHANGE_BLOCKED)

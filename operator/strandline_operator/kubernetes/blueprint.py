@@ -18,6 +18,7 @@ the inputs from which its template was built (`Origin`). The operator compares t
 | a field of the spec that affects pods (not `replicas`, for example) | are generated again |
 | an operator setting that affects pods | are generated again |
 | only the operator's version, with `upgradePolicy: WithOperator` | are generated again |
+| only the operator's version, and the former one left out a setting of the spec | are generated again |
 | only the operator's version, otherwise | are copied from the existing objects (`RetainedSpec`) |
 
 **A broker must not be removed while it has replicas.** The StatefulSet shrinks only as far as `scaling.broker_count`
@@ -37,6 +38,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
 from strandline_cluster.access.user_credentials import credentials_secret_name
+from strandline_cluster.formats import FORMAT_10
 from strandline_cluster.lifecycle.recovery import recovery_of
 from strandline_cluster.lifecycle.suspension import must_wake_for_deletion
 from strandline_cluster.model import (
@@ -50,8 +52,14 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.model.lease import ADDRESS_WAIT_S
 from strandline_operator.controller.brokers.scaling import broker_count, member_count
+from strandline_operator.kubernetes.chosen_settings import (
+    FIRST_RELEASE_WITH_TAILS,
+    TAIL_SETTINGS,
+    ChosenSettings,
+    chosen_settings,
+)
 from strandline_operator.kubernetes.config_maps import config_checksum, mounted_config, stored_settings
-from strandline_operator.kubernetes.images import is_same_version, satisfies
+from strandline_operator.kubernetes.images import is_later_release, is_same_version, satisfies
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
 # The names of the broker's container, of the optional init container, and of two volumes of a broker's pod.
@@ -438,6 +446,8 @@ class Blueprint:
     """The volume size in the claim template of an existing StatefulSet, which is immutable."""
     running_image: str = ""
     """The brokers' current image, or empty for a new Cluster."""
+    format_versions: frozenset[int] = frozenset()
+    """The format versions that the brokers' Leases announce."""
     retained: RetainedSpec | None = None
     """The existing pod template and configuration if they must be kept, or None if they are generated from the spec."""
     origin: str = ""
@@ -502,6 +512,26 @@ class Blueprint:
         before they add a newer setting.
         """
         return is_same_version(self.image, self.settings.image)
+
+    @property
+    def chosen_settings(self) -> ChosenSettings:
+        """The settings of `spec.brokerConfig` that the brokers get, and the problems of the others."""
+        return chosen_settings(
+            self.cluster.spec, image_without_tails=self.image if self._lacks_tails else None
+        )
+
+    @property
+    def _lacks_tails(self) -> bool:
+        """Whether the image is known to reject the settings of tails.
+
+        A tag need not be a version, so the Leases decide if all brokers have run the image and agree.
+        """
+        if self.same_version:
+            return False
+        verdicts = {version < FORMAT_10 for version in self.format_versions}
+        if len(verdicts) == 1 and is_same_version(self.image, self.running_image):
+            return verdicts.pop()
+        return is_later_release(f"strandline:{FIRST_RELEASE_WITH_TAILS}", self.image)
 
     @property
     def listeners(self) -> tuple[ClientListener, ...]:
@@ -702,6 +732,7 @@ def blueprint_of(
         cluster.replicas,
         writes_back=recovery_of(state).is_frozen,
         traffic_policies=_traffic_policies(observed),
+        format_versions=frozenset(lease.format_version for lease in leases.values()),
     )
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
     brokers = _pods_by_broker_id(pods)
@@ -787,14 +818,16 @@ def _with_existing_template(
     image = broker_image(pod_spec)
     if not _are_all_ready_with(brokers, staying, image) and recorded.image:
         image = recorded.image
+    blueprint = replace(blueprint, running_image=image)
 
+    config_map = observed.get(("ConfigMap", mounted_config(set_spec.get("template") or {})))
     settings_changed = recorded.settings != current.settings
     operator_changed = recorded.operator != current.operator
     retained = None
     passes_pod_address = True
     if not recorded.same_cluster(current):
         origin = current
-    elif settings_changed or (operator_changed and blueprint.follows_operator):
+    elif settings_changed or (operator_changed and _applies_new_operator(blueprint, config_map)):
         origin = replace(recorded, settings=current.settings, operator=current.operator, cause=_BY_OPERATOR)
     else:
         origin = recorded
@@ -802,7 +835,6 @@ def _with_existing_template(
         passes_pod_address = _has_variable(pod_spec, POD_ADDRESS_VARIABLE)
         if operator_changed:
             # An upgrade of the operator alone must not restart brokers.
-            config_map = observed.get(("ConfigMap", mounted_config(set_spec["template"])))
             retained = _retained_spec(stateful_set, config_map)
 
     # A Cluster may keep the rack label that it already uses, even if the operator's settings no longer allow that
@@ -812,11 +844,21 @@ def _with_existing_template(
         blueprint,
         settings=replace(blueprint.settings, rack_keys=rack_keys),
         template_size=_template_size(set_spec),
-        running_image=image,
         retained=retained,
         passes_pod_address=passes_pod_address,
         origin=str(replace(origin, spec=current.spec, image=image)),
     )
+
+
+def _applies_new_operator(blueprint: Blueprint, config_map: Object | None) -> bool:
+    """Return whether a new version of the operator generates the template again, which may restart the brokers.
+
+    An earlier operator leaves out the settings that it does not know. Keeping its configuration would ignore them silently.
+    """
+    if blueprint.follows_operator:
+        return True
+    wanted_names = blueprint.chosen_settings.settings.keys() & TAIL_SETTINGS
+    return config_map is not None and not wanted_names <= stored_settings(config_map).keys()
 
 
 def _with_permissions_in_use(

@@ -1,10 +1,11 @@
 """Validates the broker settings that a user has chosen in a Cluster's `spec.brokerConfig`.
 
-A setting may have its name from `docs/reference/broker-settings.md`, or Kafka's name. It is rejected in three cases:
+A setting may have its name from `docs/reference/broker-settings.md`, or Kafka's name. It is rejected in four cases:
 
 - The broker rejects the name or the value, or would reject the tails' interval together with that of restore points.
 - The Cluster has a dedicated field for it (`CLUSTER_FIELDS`). For example, listeners belong in `spec.listeners`.
 - The operator manages it (`OPERATOR_SETTINGS`), as it does the data directory and the paths of mounted Secrets.
+- The brokers' image is too old for it (`TAIL_SETTINGS`).
 
 A rejected setting could stop the brokers from starting, so it is left out of their configuration, and a condition of
 the Cluster reports it. The other settings still apply.
@@ -18,6 +19,9 @@ from typing import Any, Final, NamedTuple
 from strandline_broker.config.broker import TieringConfig, parse_setting
 
 TAIL_INTERVAL: Final = "tiering_tail_interval_ms"
+TAIL_SETTINGS: Final = (TAIL_INTERVAL, "tiering_tail_span_ms")
+"""Brokers before `FIRST_RELEASE_WITH_TAILS` do not start with these settings, and earlier operators leave them out."""
+FIRST_RELEASE_WITH_TAILS: Final = "0.7.0"
 CLUSTER_FIELDS: Final = {
     "flush": "spec.flush",
     "listeners": "spec.listeners",
@@ -77,8 +81,11 @@ class ChosenSettings(NamedTuple):
     problems: tuple[str, ...]
 
 
-def chosen_settings(spec: Mapping[str, Any]) -> ChosenSettings:
-    """Split `spec.brokerConfig` into the settings to pass to the brokers and the problems to report."""
+def chosen_settings(spec: Mapping[str, Any], *, image_without_tails: str | None = None) -> ChosenSettings:
+    """Split `spec.brokerConfig` into the settings to pass to the brokers and the problems to report.
+
+    `image_without_tails` is the brokers' image if it is known to reject `TAIL_SETTINGS`.
+    """
     settings: dict[str, Any] = {}
     problems = []
     for name, value in (spec.get("brokerConfig") or {}).items():
@@ -92,6 +99,10 @@ def chosen_settings(spec: Mapping[str, Any]) -> ChosenSettings:
             problems.append(f"{name}: set {CLUSTER_FIELDS[key]} instead")
         elif key in OPERATOR_SETTINGS:
             problems.append(f"{name}: the operator manages this setting; remove it")
+        elif key in TAIL_SETTINGS and image_without_tails is not None:
+            problems.append(
+                f"{name}: {image_without_tails} does not support it; set spec.image to {FIRST_RELEASE_WITH_TAILS} or later"
+            )
         else:
             settings[key] = parsed
     try:

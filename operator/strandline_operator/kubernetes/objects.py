@@ -55,7 +55,6 @@ from strandline_operator.kubernetes.blueprint import (
     OperatorSettings,
     checksum,
 )
-from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.config_maps import (
     ANNOTATION_CONFIG,
     CONFIG_FILE,
@@ -173,7 +172,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     if encrypted:
         settings["ssl_certificate_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, CERTIFICATE_KEY)
         settings["ssl_key_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, PRIVATE_KEY_KEY)
-    return settings | _authentication_settings(blueprint) | chosen_settings(blueprint.cluster.spec).settings
+    return settings | _authentication_settings(blueprint) | blueprint.chosen_settings.settings
 
 
 def _file_per_listener(listeners: list[ClientListener], directory: str, file: str) -> str:

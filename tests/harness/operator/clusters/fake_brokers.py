@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 from tests.harness.operator.clusters.fake_kubernetes import (
     NAME,
+    NAMESPACE,
     FakeKubernetes,
     is_terminating,
     pod_path,
@@ -18,7 +19,7 @@ from tests.harness.operator.clusters.fake_kubernetes import (
 from tests.virtual.store import MemoryStore
 
 from strandline_broker.membership.leaving import retirement_round
-from strandline_cluster.formats import FORMAT_9
+from strandline_cluster.formats import FORMAT_9, FORMAT_10
 from strandline_cluster.model import (
     LEASE,
     PARTITION_SET,
@@ -33,11 +34,15 @@ from strandline_cluster.partitions import transitions
 from strandline_cluster.partitions.demotions import with_demotion
 from strandline_cluster.stores.patches import patch_partitions
 from strandline_cluster.stores.store import StoreError
+from strandline_operator.kubernetes.config_maps import mounted_config, stored_settings
 
 RENEWAL_MS = 3_000
 HANDOVER_MS = 2_000
 # How long the pods of a dead node look ready.
 NODE_GRACE_MS = 40_000
+# Brokers with these images announce format 9, and do not start with a setting of tails.
+OLD_IMAGE = "example.org/strandline:0.6.0"
+OLD_IMAGE_WITHOUT_VERSION = "example.org/strandline:4df1b4c2"
 
 
 @dataclass
@@ -88,12 +93,25 @@ class FakeBrokers:
                 await self._stay_dead(broker_id, node)
             elif node and is_terminating(pod):
                 await self._stop(broker_id)
-            elif node and broker_id in self.crashing_ids:
+            elif node and (broker_id in self.crashing_ids or self._rejects_settings(broker_id)):
                 await self._crash(broker_id)
             elif node:
                 await self._serve(broker_id, node, state, slices)
         for slice_ in slices:
             await self._replicate(slice_, state)
+
+    def settings_of(self, broker_id: int) -> Object:
+        name = mounted_config(self._kubernetes.pods()[broker_id])
+        return stored_settings(self._kubernetes.objects[f"/api/v1/namespaces/{NAMESPACE}/configmaps/{name}"])
+
+    def _is_old(self, broker_id: int) -> bool:
+        image = self._kubernetes.pods()[broker_id]["spec"]["containers"][0]["image"]
+        return image in (OLD_IMAGE, OLD_IMAGE_WITHOUT_VERSION)
+
+    def _rejects_settings(self, broker_id: int) -> bool:
+        if broker_id in self.runs or not self._is_old(broker_id):
+            return False
+        return any(name.startswith("tiering_tail_") for name in self.settings_of(broker_id))
 
     def _fail(self, broker_id: int) -> Run | None:
         if broker_id in self.runs:
@@ -164,7 +182,7 @@ class FakeBrokers:
             node=node,
             state=BrokerPhase.RUNNING,
             obeys_rules=True,
-            format_version=FORMAT_9,
+            format_version=FORMAT_9 if self._is_old(broker_id) else FORMAT_10,
             cluster=NAME,
             acquire_time=self._micro_time(),
         )

@@ -49,6 +49,8 @@ from strandline_operator.kubernetes.client import KubernetesClient
 
 MANIFEST = Path(__file__).resolve().parents[4] / "manifests/examples/production.yaml"
 (PRODUCTION, _) = yaml.safe_load_all(MANIFEST.read_text())
+WITH_TAILS = PRODUCTION["spec"]["brokerConfig"]
+WITHOUT_TAILS = {name: value for name, value in WITH_TAILS.items() if name != "tiering_tail_interval_ms"}
 BROKERS_SERVICE = f"{NAME}-brokers.{NAMESPACE}.svc.cluster.local"
 STEP_S = 1.0
 # The operator cannot know of a fault until a Lease has expired or it has polled the brokers. Both take 10 s.
@@ -81,9 +83,9 @@ class ProductionStage:
         self.settings = replace(SETTINGS, address_wait_s=address_wait_s)
         self._server = StoreServer(random.Random(1), now_ms=self.now_ms, time=loop.time)
         self._server.on_change = self._on_store_change
-        self._store = MemoryStore(self._server)
+        self.store = MemoryStore(self._server)
         self.kubernetes = FakeKubernetes(self.now_ms, self._check_stop)
-        self.brokers = FakeBrokers(self.kubernetes, self._store, self.now_ms)
+        self.brokers = FakeBrokers(self.kubernetes, self.store, self.now_ms)
         self.operator: Process | None = None
         self.turns = Turns(1)
         self._operator_count = 0
@@ -104,16 +106,29 @@ class ProductionStage:
 
     # -- what users and faults do --
 
-    async def create(self, brokers: int, topics: dict[str, Object]) -> None:
-        """Create the Cluster without a restore and without tenants, which need a bucket and other namespaces."""
-        spec = {
-            key: value for key, value in PRODUCTION["spec"].items() if key not in ("bootstrap", "tenants")
-        }
+    async def create(self, brokers: int, topics: dict[str, Object], fields: Object) -> None:
+        """Create the Cluster without a restore and without tenants, which need a bucket and other namespaces.
+
+        `fields` replace those of production.yaml, and None removes one.
+        """
+        spec = PRODUCTION["spec"] | {"bootstrap": None, "tenants": None} | fields
+        spec = {key: value for key, value in spec.items() if value is not None}
         spec |= {"replicas": brokers, "config": spec["config"] | {"offsets.topic.num.partitions": "3"}}
         await self.kubernetes.add_missing_nodes()
-        await self._store.create(CLUSTER, new_object(CLUSTER, NAME, spec))
+        await self.store.create(CLUSTER, new_object(CLUSTER, NAME, spec))
         for name, topic in topics.items():
-            await self._store.create(TOPIC, new_object(TOPIC, name, {"clusterRef": {"name": NAME}, **topic}))
+            await self.apply(TOPIC, name, topic)
+
+    async def apply(
+        self, kind: str, name: str, spec: Object, annotations: dict[str, str] | None = None
+    ) -> None:
+        """Create an object that refers to the Cluster."""
+        obj = new_object(kind, name, {"clusterRef": {"name": NAME}, **spec})
+        obj["metadata"]["annotations"] = annotations or {}
+        await self.store.create(kind, obj)
+
+    async def delete(self, kind: str, name: str) -> None:
+        await self.store.delete_if(kind, name, uid=self._server.get(kind, name)["metadata"]["uid"])
 
     def start_operator(self) -> None:
         self._operator_count += 1
@@ -159,7 +174,7 @@ class ProductionStage:
     async def patch_spec(self, kind: str, name: str, **fields: object) -> None:
         obj = self._server.get(kind, name)
         operations = [{"op": "replace", "path": "/spec", "value": obj["spec"] | fields}]
-        await self._store.patch_if(kind, name, uid=obj["metadata"]["uid"], tests=[], operations=operations)
+        await self.store.patch_if(kind, name, uid=obj["metadata"]["uid"], tests=[], operations=operations)
 
     async def scale_by(self, brokers: int) -> None:
         await self.patch_spec(CLUSTER, NAME, replicas=self.spec["replicas"] + brokers)
@@ -224,6 +239,9 @@ class ProductionStage:
     def spec(self) -> Object:
         return self._server.get(CLUSTER, NAME)["spec"]
 
+    def objects(self, kind: str) -> dict[str, Object]:
+        return {obj["metadata"]["name"]: obj for obj in self._server.list_objects(kind)[0]}
+
     def conditions(self) -> dict[str, str]:
         """Return the messages of the Cluster's conditions that are True, by type."""
         status = self._server.get(CLUSTER, NAME).get("status") or {}
@@ -274,7 +292,8 @@ class ProductionStage:
         return set(filter(self._is_available, state.isr_ids))
 
     def _check_stop(self, broker_id: int) -> None:
-        if broker_id not in self.brokers.runs:
+        is_suspension = not self.kubernetes.objects[STATEFUL_SET]["spec"]["replicas"]
+        if broker_id not in self.brokers.runs or is_suspension:
             return
         cause = "update" if current_process() is not None else "drain"
         if broker_id >= self.kubernetes.objects[STATEFUL_SET]["spec"]["replicas"]:
@@ -322,7 +341,9 @@ class ProductionStage:
 
     def _check_replicas(self, name: str, old: PartitionState, new: PartitionState, min_isr: int) -> None:
         has_lost_replica = not set(old.replicas) <= set(new.replicas)
-        if has_lost_replica and len(self._available_isr(new)) < min(min_isr, len(self._available_isr(old))):
+        if has_lost_replica and len(self._available_isr(new)) < min(
+            min_isr, len(new.replicas), len(self._available_isr(old))
+        ):
             self.violations.append(f"a move took {name} below min.insync.replicas")
         if new.adding or new.removing:
             return
@@ -332,8 +353,8 @@ class ProductionStage:
         if len(self._zones(new.replicas)) < min(len(self._zones(former)), len(new.replicas)):
             self.violations.append(f"a move of {name} from {former} to {new.replicas} gave up a zone")
 
-    def _zones(self, broker_ids: tuple[int, ...]) -> set[str]:
-        return {self.kubernetes.volume_zones[broker_id] for broker_id in broker_ids}
+    def _zones(self, broker_ids: tuple[int, ...]) -> set[str | None]:
+        return {self.kubernetes.volume_zones.get(broker_id) for broker_id in broker_ids}
 
 
 def on_production(
@@ -342,12 +363,15 @@ def on_production(
     brokers: int = 3,
     topics: dict[str, Object] | None = None,
     address_wait_s: int = 60,
+    fields: Object | None = None,
 ) -> None:
     """Run a scenario on a healthy Cluster, in which broker N is on node-N. The topic `orders` always exists."""
 
     async def main(loop: VirtualLoop) -> None:
         stage = ProductionStage(loop, address_wait_s)
-        await stage.create(brokers, {"orders": {"partitions": 6, "replicas": 3}, **(topics or {})})
+        await stage.create(
+            brokers, {"orders": {"partitions": 6, "replicas": 3}, **(topics or {})}, fields or {}
+        )
         stage.start_operator()
         await stage.until(stage.is_finished)
         await scenario(stage)
