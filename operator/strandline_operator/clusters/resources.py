@@ -74,6 +74,7 @@ from strandline_operator.clusters.resource_problems import (
 )
 from strandline_operator.clusters.restore import (
     authorization_problems,
+    eviction_problems,
     removal_of_restore,
     restore_pod_problems,
     volume_problems,
@@ -676,6 +677,7 @@ class ResourceLoop:
             problems += await restore_pod_problems(
                 self._client, blueprint, self._newest_warning, self._now_ms()
             )
+            problems += await eviction_problems(blueprint, self._newest_warning)
         self._report_status(blueprint, observed, (*problems, *self._rejected))
         return _SLOW_POLL_S
 
@@ -768,12 +770,17 @@ class ResourceLoop:
                 warnings[name] = warning
         return warnings
 
-    async def _newest_warning(self, kind: str, name: str, *, since: str, naming: str = "") -> str:
+    async def _newest_warning(
+        self, kind: str, name: str, *, since: str, naming: str = "", reason: str = ""
+    ) -> str:
         """Return the message of an object's newest warning Event, or an empty string if none can be read.
 
         Only Events that are not older than the timestamp `since` and whose message contains `naming` are considered.
+        If `reason` is given, they must also have that reason.
         """
         fields = {"involvedObject.kind": kind, "involvedObject.name": name, "type": "Warning"}
+        if reason:
+            fields["reason"] = reason
         try:
             events, _ = await self._client.list("Event", self._namespace, fields=fields)
         except (ApiRejection, Denied) as error:

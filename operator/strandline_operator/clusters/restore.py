@@ -7,7 +7,8 @@ recreates the cluster's state in Kubernetes. That pod has a StatefulSet of its o
 `ResourceLoop` calls the functions here at three points:
 
 1. Before the restore pod starts, `volume_problems` and `authorization_problems` look for reasons to wait for the user.
-2. While the pod should be running, `restore_pod_problems` reports why it is not.
+2. While the pod should be running, `restore_pod_problems` reports why it is not, and `eviction_problems` why it
+   has started again.
 3. After the restore, `removal_of_restore` removes the pod.
 """
 
@@ -19,13 +20,13 @@ from strandline_cluster.bucket.restore_status import ANNOTATION_NEEDS_AUTHORIZAT
 from strandline_cluster.model import LABEL_CLUSTER, ClusterState, Object
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.reports.wording import plural
-from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.status.conditions import NEVER, Problem
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
 from strandline_operator.kubernetes.pod_progress import long_wait_for_scheduler, stall_time_of
 from strandline_operator.kubernetes.pods import never_ran, waiting_reason
-from strandline_operator.kubernetes.restore_pod import restore_set_name
+from strandline_operator.kubernetes.restore_pod import STORAGE_REQUEST_WITH_TAILS, restore_set_name
 
 # The length to which Kubernetes' explanation for a pod is cut in the status.
 _MAX_REASON_LENGTH = 500
@@ -103,3 +104,24 @@ async def restore_pod_problems(
     message = f"the restore pod {name} is not running: {reason[:_MAX_REASON_LENGTH]}"
     stalls_at_ms = stall_time_of(pod) if pod is not None else None
     return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]
+
+
+async def eviction_problems(
+    blueprint: Blueprint, newest_warning: Callable[..., Awaitable[str]]
+) -> list[Problem]:
+    """Return a problem if a kubelet has evicted the restore pod, for example for its temporary files.
+
+    The StatefulSet replaces an evicted pod at once, so only the Event shows the eviction. The Event outlasts a correction,
+    so the problem has no deadline.
+    """
+    name = f"{restore_set_name(blueprint.name)}-0"
+    since = blueprint.cluster.meta.creation_timestamp
+    eviction = await newest_warning("Pod", name, since=since, reason="Evicted")
+    if not eviction:
+        return []
+    message = (
+        f"the restore pod {name} was evicted and starts again: {eviction[:_MAX_REASON_LENGTH].rstrip('. ')}. If this "
+        "repeats, request more of that resource, or use larger nodes. A source with tails needs "
+        f"{STORAGE_REQUEST_WITH_TAILS} of ephemeral-storage in spec.pod.resources"
+    )
+    return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=NEVER)]

@@ -23,7 +23,7 @@ from strandline_cluster.model import GROUP, LABEL_CLUSTER, MALFORMED, Object
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, PERMISSIONS_CONTAINER, Blueprint
-from strandline_operator.kubernetes.chosen_settings import TAIL_INTERVAL, chosen_settings
+from strandline_operator.kubernetes.chosen_settings import TAIL_INTERVAL
 
 # The restore pod has the Cluster's name in this label, instead of in the label that brokers have.
 LABEL_RESTORES: Final = f"{GROUP}/restores"
@@ -180,7 +180,7 @@ def _restore_container(broker: Object, command: list[str], source_volumes: dict[
 
 def _storage_request(blueprint: Blueprint) -> str:
     """Return the scratch space for the restore. The operator reads no bucket, so the source is taken to be alike."""
-    has_tails = chosen_settings(blueprint.cluster.spec).settings.get(TAIL_INTERVAL, 0) > 0
+    has_tails = blueprint.chosen_settings.settings.get(TAIL_INTERVAL, 0) > 0
     return STORAGE_REQUEST_WITH_TAILS if has_tails else STORAGE_REQUEST
 
 
@@ -188,16 +188,17 @@ def _with_storage(resources: dict[str, Any], minimum: str) -> dict[str, Any]:
     """Return the brokers' resources with at least `minimum` of ephemeral storage.
 
     The emptyDir counts as ephemeral storage, and the kubelet could evict the pod repeatedly for using more than it has
-    requested. A limit is raised too, but none is added.
+    requested. No limit is added. An existing limit must admit tails, because the source may have them and the kubelet
+    would then evict the pod on every node.
     """
 
-    def with_enough_storage(amounts: dict[str, Any]) -> dict[str, Any]:
+    def with_storage(amounts: dict[str, Any], least: str) -> dict[str, Any]:
         return amounts | {
-            _EPHEMERAL_STORAGE: max(minimum, str(amounts.get(_EPHEMERAL_STORAGE, 0)), key=parse_quantity)
+            _EPHEMERAL_STORAGE: max(least, str(amounts.get(_EPHEMERAL_STORAGE, 0)), key=parse_quantity)
         }
 
     limits = resources.get("limits") or {}
-    result = {**resources, "requests": with_enough_storage(resources.get("requests") or {})}
+    result = {**resources, "requests": with_storage(resources.get("requests") or {}, minimum)}
     if _EPHEMERAL_STORAGE in limits:
-        result["limits"] = with_enough_storage(limits)
+        result["limits"] = with_storage(limits, STORAGE_REQUEST_WITH_TAILS)
     return result

@@ -190,7 +190,11 @@ def _is_collection(path: str) -> bool:
 def matches(obj: Object, query: Mapping[str, str]) -> bool:
     labels = obj["metadata"].get("labels") or {}
     fields = {f"involvedObject.{key}": text for key, text in (obj.get("involvedObject") or {}).items()}
-    fields |= {"type": str(obj.get("type")), "metadata.name": obj["metadata"].get("name", "")}
+    fields |= {
+        "type": str(obj.get("type")),
+        "reason": str(obj.get("reason")),
+        "metadata.name": obj["metadata"].get("name", ""),
+    }
     return all(
         known.get(k) == v
         for known, selector in ((labels, "labelSelector"), (fields, "fieldSelector"))

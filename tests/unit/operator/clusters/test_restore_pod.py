@@ -112,7 +112,7 @@ def test_a_source_on_another_server_inherits_no_credentials():
     ("given", "expected"),
     [
         ({"requests": {"cpu": "1"}}, {"requests": {"cpu": "1", STORAGE: "5Gi"}}),
-        ({"limits": {STORAGE: "100Mi"}}, {"requests": {STORAGE: "5Gi"}, "limits": {STORAGE: "5Gi"}}),
+        ({"limits": {STORAGE: "100Mi"}}, {"requests": {STORAGE: "5Gi"}, "limits": {STORAGE: "9Gi"}}),
         ({"requests": {STORAGE: "20G"}}, {"requests": {STORAGE: "20G"}}),
     ],
 )
@@ -182,3 +182,25 @@ def test_a_restore_pod_that_no_scheduler_takes_is_reported_after_a_minute():
     assert not asyncio.run(restore_pod_problems(client, blueprint, no_warning, 59_000))
     (problem,) = asyncio.run(restore_pod_problems(client, blueprint, no_warning, 60_000))
     assert "the scheduler volcnao" in problem.message
+
+
+async def test_the_status_explains_an_eviction_while_the_next_restore_pod_runs():
+    eviction = "The node was low on resource: ephemeral-storage."
+    event = {
+        "metadata": {"name": "evicted"},
+        "involvedObject": {"kind": "Pod", "name": "demo-restore-0"},
+        "type": "Warning",
+        "reason": "Evicted",
+        "message": eviction,
+        "lastTimestamp": "2999-01-01T00:00:00Z",
+    }
+    pod = {
+        "metadata": {"name": "demo-restore-0"},
+        "status": {"containerStatuses": [{"name": "broker", "state": {"running": {}}}]},
+    }
+    async with bench(tiering=TIERING, bootstrap={"fromBucket": "Required"}) as b:
+        b.api.objects["/api/v1/namespaces/shop/events/evicted"] = event
+        b.api.objects["/api/v1/namespaces/shop/pods/demo-restore-0"] = pod
+        await b.until_said("PodsNotRunning", eviction)
+        assert "9Gi of ephemeral-storage in spec.pod.resources" in b.conditions()["PodsNotRunning"]
+        assert "Stalled" not in b.conditions()
