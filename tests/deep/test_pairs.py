@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.harness.operator.clusters.pairs import PAIRS, Variant, run_pair
+from tests.harness.operator.clusters.pairs import PAIRS, RARER_PAIRS, Variant, run_pair
 from tests.harness.operator.clusters.production_stage import Violation
 from tests.harness.search import sample
 
@@ -21,6 +21,7 @@ VARIANTS = {
     ),
 }
 CASES = [(first, second, variant) for variant in VARIANTS for first, second in PAIRS]
+CASES += [(first, second, "known") for first, second in RARER_PAIRS]
 
 
 @pytest.mark.parametrize(("first", "second", "variant"), sample(CASES, in_slice=20))

@@ -154,7 +154,7 @@ def deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
     ]
     if deleted:
         message = (
-            f"these claims are deleted, so a restart or a suspension loses their volumes: {names_of(deleted)}; give "
+            f"these claims are deleted, so a restart loses their volumes: {names_of(deleted)}; give "
             "every topic at least two replicas, then delete one pod at a time while all replicas are in sync"
         )
         yield Problem(Reason.VOLUMES_DELETED, message)

@@ -56,7 +56,7 @@ from strandline_operator.controller.brokers.rebalances import (
 )
 from strandline_operator.controller.brokers.shared_machines import shared_machines
 from strandline_operator.controller.brokers.stops import Facts, Stop, reason_to_wait
-from strandline_operator.controller.bucket.restore import is_restored
+from strandline_operator.controller.bucket.restore import is_restored, is_restoring
 from strandline_operator.controller.rollback.hold import newest_cluster
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.slices import patch_slice
@@ -124,7 +124,7 @@ def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scalin
     decision = Scaling()
     assigned = _Assignments(world)
     facts = _removal_facts(world, state, assigned, has_lost_partitions=has_lost_partitions)
-    decision.actions += _decide_leaving(world, state, facts)
+    decision.actions += _decide_leaving(world, state, facts, _known_brokers(world, state, assigned))
     decision.actions += _drop_deleted_replicas(world)
     if world.rebalances is None:
         if world.emptied and world.emptied & assigned.after_moves:
@@ -200,13 +200,24 @@ def _removal_facts(
     )
 
 
-def _decide_leaving(world: World, state: ClusterState, facts: Facts) -> Iterator[Action]:
+def _known_brokers(world: World, state: ClusterState, assigned: _Assignments) -> set[int]:
+    """Return the brokers that must be emptied before they are forgotten.
+
+    A restore places replicas on brokers that have never run, and `spec.replicas` can fall before they start.
+    """
+    known = world.leases.keys() | (world.present or set())
+    is_first_start = state.spread_over is None
+    if is_first_start and not is_restoring(world):
+        known |= assigned.of_visible_topics | assigned.of_deleted_topics
+    return known
+
+
+def _decide_leaving(world: World, state: ClusterState, facts: Facts, known: set[int]) -> Iterator[Action]:
     """Yield the writes that take each surplus broker one step further in the module's diagram, and update `spreadOver`."""
     assert world.cluster is not None
     wanted = world.cluster.replicas
     # The generation only grows, so no earlier round had this number.
     new_round = Leaving(state.generation + 1)
-    known = world.leases.keys() | (world.present or set())
     leaving = {broker_id: new_round for broker_id in known if broker_id >= wanted} | state.leaving
     removable: set[int] = set()
     # A StatefulSet removes its pods from the highest ordinal down.

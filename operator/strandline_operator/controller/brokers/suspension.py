@@ -11,6 +11,8 @@ ClusterState, and `decide_suspension` advances it by at most one step in each pa
 A Cluster without a bucket or without a running broker skips Flushing. Unsetting the field cancels Flushing at once, but
 Stopping finishes first, because brokers that are about to stop look like brokers that have woken.
 
+A deleted volume claim lasts only as long as its pod, so no suspension begins while there is one.
+
 A suspension changes no partition, Lease or `leaving` entry. Until the Cluster is awake again, the controller makes no
 scaling decision and holds no unclean election. `scaling.broker_count` starts and stops the brokers.
 """
@@ -155,7 +157,7 @@ def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspe
                 killed=tuple(incarnation for incarnation in old.killed if incarnation in held)
             )
         return _enter(world, SuspensionPhase.WAKING, brokers=_brokers_with_data(world))
-    if is_wanted and not is_cluster_paused:
+    if is_wanted and not is_cluster_paused and not _has_platform_problem(world, Reason.VOLUMES_DELETED):
         return _advance_flush(world)
     # `brokers` is still set, so the cancelled flush had interrupted a wake. That wake resumes.
     if old.phase == SuspensionPhase.FLUSHING and old.brokers:
@@ -163,6 +165,10 @@ def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspe
     if not old.phase:
         return old
     return _advance_wake(world)
+
+
+def _has_platform_problem(world: World, reason: Reason) -> bool:
+    return any(problem.reason is reason for problem in world.outside)
 
 
 def _advance_wake(world: World) -> Suspension:
@@ -188,6 +194,8 @@ def _advance_flush(world: World) -> Suspension:
     """Begin the flush or follow it, and stop the brokers when there is nothing more to wait for."""
     assert world.cluster is not None
     old = world.suspension
+    if world.live and _has_platform_problem(world, Reason.APPLYING):
+        return old  # The claims have not been read since the spec changed or the operator started.
     if not world.cluster.spec.get("tiering"):
         return _enter_stopping(world, "")
     if not world.live:
@@ -358,6 +366,10 @@ def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]
         return _instead_of_expected(Problem(Reason.SUSPENDING, "waiting for the brokers to stop"), problems)
     if _is_wanted(world.cluster) and not is_paused(world.cluster.meta):
         message = "the brokers stop after a flush to the bucket; status.flush shows its progress"
+        if _has_platform_problem(world, Reason.VOLUMES_DELETED):
+            message = (
+                "the brokers are not stopped until the deleted volume claims are replaced; see VolumesDeleted"
+            )
         return [
             Problem(Reason.SUSPENDING, message, Effect.DEGRADED if world.live else Effect.WAITING),
             *problems,

@@ -5,13 +5,37 @@ from __future__ import annotations
 import itertools
 from typing import NamedTuple
 
-from tests.harness.operator.clusters.production_stage import ProductionStage, on_production
+from tests.harness.operator.clusters.fake_brokers import OLD_IMAGE
+from tests.harness.operator.clusters.fake_kubernetes import NAME
+from tests.harness.operator.clusters.production_stage import (
+    WITH_TAILS,
+    WITHOUT_TAILS,
+    ProductionStage,
+    on_production,
+)
+from tests.harness.operator.kubernetes.builders import SETTINGS
 
-from strandline_cluster.model import TOPIC
+from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, Object
+from strandline_operator.controller.world import ANNOTATION_UNDELETE
 
 FAULTS = ("dead", "crashing", "demoted", "pending", "no_operator", "hung_dns")
 CHANGES = ("drain", "update", "scale_up", "scale_down", "factor")
+RARER_CHANGES = (
+    "suspension",
+    "wake",
+    "partitions",
+    "deletion",
+    "rebalance",
+    "new_operator",
+    "upgrade",
+    "revert",
+)
 PAIRS = tuple(itertools.permutations((*FAULTS, *CHANGES), 2))
+RARER_PAIRS = tuple(
+    pair for pair in itertools.permutations((*FAULTS, *CHANGES, *RARER_CHANGES), 2) if pair not in PAIRS
+)
+_FINAL_PHASES = ("Done", "Cancelled")
+_DELETED_TOPIC = {"partitions": 4, "replicas": 3}
 # These conditions tell the user why a drain waits.
 _DRAIN_CONDITIONS = {"EvictionsBlocked", "PodsNotRunning", "BrokerDemoted", "PartitionsUnderReplicated"}
 
@@ -56,6 +80,29 @@ async def _begin(stage: ProductionStage, event: str, variant: Variant) -> None:
             stage.stop_operator()
         case "hung_dns":
             stage.hang_dns()
+        case _:
+            await _begin_rarer_change(stage, event)
+
+
+async def _begin_rarer_change(stage: ProductionStage, event: str) -> None:
+    match event:
+        case "suspension":
+            await stage.patch_spec(CLUSTER, NAME, suspended=True)
+        case "wake":
+            await stage.patch_spec(CLUSTER, NAME, suspended=False)
+        case "partitions":
+            await stage.patch_spec(TOPIC, "orders", partitions=12)
+        case "deletion":
+            await stage.delete(TOPIC, "deleted")
+        case "rebalance":
+            await stage.apply(REBALANCE, "manual", {"mode": "Run"})
+        case "new_operator":
+            if stage.operator is not None:
+                stage.change_operator(image="example.org/strandline:1.2.4")
+        case "upgrade":
+            await stage.patch_spec(CLUSTER, NAME, image=SETTINGS.image, brokerConfig=WITH_TAILS)
+        case "revert":
+            await stage.patch_spec(CLUSTER, NAME, image=OLD_IMAGE, brokerConfig=WITHOUT_TAILS)
 
 
 async def _end_faults(stage: ProductionStage) -> None:
@@ -68,10 +115,35 @@ async def _end_faults(stage: ProductionStage) -> None:
         stage.start_operator()
 
 
+async def _undo_changes(stage: ProductionStage, events: set[str]) -> None:
+    if "suspension" in events:
+        await stage.patch_spec(CLUSTER, NAME, suspended=False)
+    if "deletion" in events:
+        await stage.until(lambda: "deleted" not in stage.objects(TOPIC))
+        await stage.apply(TOPIC, "deleted", _DELETED_TOPIC, {ANNOTATION_UNDELETE: "true"})
+
+
+def _is_finished(stage: ProductionStage) -> bool:
+    """Return whether the Cluster has finished, and so have its Topics and Rebalances."""
+    return (
+        stage.is_finished()
+        and all(map(_is_topic_finished, stage.objects(TOPIC).values()))
+        and all(
+            obj.get("status", {}).get("phase") in _FINAL_PHASES for obj in stage.objects(REBALANCE).values()
+        )
+    )
+
+
+def _is_topic_finished(topic: Object) -> bool:
+    status = topic.get("status", {})
+    true_types = {entry["type"] for entry in status.get("conditions", ()) if entry["status"] == "True"}
+    return true_types == {"Ready"} and status["partitions"] == topic["spec"]["partitions"]
+
+
 def _assert_waits_are_named(stage: ProductionStage) -> None:
     conditions = stage.conditions()
     if stage.has_outdated_pod():
-        assert "RollingUpdate" in conditions
+        assert conditions.keys() & {"RollingUpdate", "Suspending"}, conditions
     if not all(drain.done() for drain in stage.drains):
         assert conditions.keys() & _DRAIN_CONDITIONS, conditions
 
@@ -80,8 +152,11 @@ def run_pair(first: str, second: str, variant: Variant = Variant()) -> None:  # 
     """Let two events overlap, end the faults, and wait until everything has finished. Raises Violation."""
 
     async def scenario(stage: ProductionStage) -> None:
+        if "wake" in events:
+            await stage.patch_spec(CLUSTER, NAME, suspended=True)
+            await stage.until(lambda: "Suspended" in stage.conditions())
         await _begin(stage, first, variant)
-        if first == "demoted":
+        if first == "demoted" and "wake" not in events:
             await stage.until(lambda: "BrokerDemoted" in stage.conditions())
         await stage.wait(variant.gap_s)
         await _begin(stage, second, variant)
@@ -89,12 +164,22 @@ def run_pair(first: str, second: str, variant: Variant = Variant()) -> None:  # 
         if stage.operator is not None:
             _assert_waits_are_named(stage)
         await _end_faults(stage)
-        await stage.until(stage.is_finished)
+        await _undo_changes(stage, events)
+        await stage.until(lambda: _is_finished(stage))
 
     events = {first, second}
     topics = {}
     if "factor" in events:
         topics["shrinking"] = {"partitions": 4, "replicas": 4}
         topics["growing"] = {"partitions": 4, "replicas": 2, "config": {"min.insync.replicas": "1"}}
+    if "deletion" in events:
+        topics["deleted"] = _DELETED_TOPIC | {"deletionPolicy": "Delete"}
+    fields: Object = {}
+    if "upgrade" in events:
+        fields |= {"image": OLD_IMAGE, "brokerConfig": WITHOUT_TAILS}
+    if events & {"suspension", "wake"}:
+        fields["tiering"] = None  # The fake brokers cannot flush.
     brokers = 4 if events & {"factor", "scale_down"} else 3
-    on_production(scenario, brokers=brokers, topics=topics, address_wait_s=variant.address_wait_s)
+    on_production(
+        scenario, brokers=brokers, topics=topics, address_wait_s=variant.address_wait_s, fields=fields
+    )
