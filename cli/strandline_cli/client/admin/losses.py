@@ -47,7 +47,8 @@ from strandline_cluster.settings.group_config import (
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
-_GROUPS_PER_REQUEST: Final = 500
+_GROUPS_PER_REQUEST: Final = 50
+"""Keeps a request within its timeout, because the coordinator examines every offset of these groups."""
 _TIMEOUT_S: Final = 8.0
 _COORDINATOR_KEYS: Final = (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY, SKIPPED_END_KEY)
 """The counts of a consumer group. A request for the first key returns all of them."""
