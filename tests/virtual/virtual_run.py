@@ -66,8 +66,10 @@ def run_with_processes(main: Callable[[VirtualLoop], Coroutine[Any, Any, T]], lo
             assert not [task for task in tasks if task._log_traceback], "nothing retrieved these exceptions"
             return result
         finally:
+            # Closing every finished coroutine too would take minutes in the compiled form.
             for task in tasks:
-                _close(task.get_coro())
+                if not task.done():
+                    _close(task.get_coro())
 
     return simulate(run_and_close, loop)
 
