@@ -15,7 +15,14 @@ from tests.virtual.loop import VirtualLoop
 from tests.virtual.virtual_run import run_with_processes
 
 from strandline_cluster.bucket.restore_status import ANNOTATION_RESTORE, RestorePhase, RestoreStatus
-from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, PartitionState, new_partition_set
+from strandline_cluster.model import (
+    CLUSTER,
+    PARTITION_SET,
+    REBALANCE,
+    TOPIC,
+    PartitionState,
+    new_partition_set,
+)
 from strandline_cluster.stores.patches import annotate_state
 
 
@@ -74,3 +81,21 @@ def test_a_scale_down_at_the_end_of_a_restore_moves_the_restored_replicas():
         await stage.until(stage.is_finished, limit_s=200)
 
     run_with_processes(main, VirtualLoop(limit_s=3_600.0))
+
+
+def test_a_rebalance_says_that_it_waits_for_the_wake():
+    def status(stage):
+        return stage.objects(REBALANCE)["manual"].get("status", {})
+
+    async def scenario(stage):
+        await stage.patch_spec(CLUSTER, NAME, suspended=True)
+        await stage.until(lambda: "Suspended" in stage.conditions())
+        await stage.apply(REBALANCE, "manual", {"mode": "Run"})
+        await stage.wait(3)
+        assert status(stage).get("message") == f"waits until Cluster {NAME} is awake"
+
+        await stage.patch_spec(CLUSTER, NAME, suspended=False)
+        await stage.until(lambda: status(stage).get("phase") == "Done", limit_s=120)
+        assert "waits" not in status(stage)["message"]
+
+    on_production(scenario, fields={"tiering": None}, address_wait_s=0)

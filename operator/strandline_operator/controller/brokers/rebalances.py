@@ -434,6 +434,15 @@ def _status_writes(
     yield StatusWrite(patch, flips=flips)
 
 
+def report_postponement(world: World, message: str) -> Iterator[StatusWrite]:
+    """Yield the writes that tell why no Rebalance advances. The message of a finished or rejected plan stays."""
+    for rebalance in world.rebalances or ():
+        has_work = rebalance.plan is None or len(rebalance.plan) > 0
+        is_pending = has_work and not rebalance.ended and rebalance.status.get("phase") != "Refused"
+        if is_pending and rebalance.mode is RebalanceMode.RUN and rebalance.meta.deletion_timestamp is None:
+            yield from _status_writes(rebalance, {"message": message}, world)
+
+
 def _failure_writes(rebalance: Rebalance, error: Exception, world: World) -> Iterator[StatusWrite]:
     failure = internal_error(error)
     return _status_writes(rebalance, {"message": failure.message}, world, failure)

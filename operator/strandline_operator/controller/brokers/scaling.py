@@ -53,6 +53,7 @@ from strandline_operator.controller.brokers.rebalances import (
     Scaling,
     change_state,
     has_new_brokers,
+    report_postponement,
 )
 from strandline_operator.controller.brokers.shared_machines import shared_machines
 from strandline_operator.controller.brokers.stops import Facts, Stop, reason_to_wait
@@ -119,9 +120,15 @@ def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scalin
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return Scaling()
-    if is_paused(cluster.meta) or cluster.suspended or world.suspension.phase or world.recovery.is_held:
-        return Scaling()  # Running moves continue, and an empty broker is not removed.
     decision = Scaling()
+    # In these three cases, running moves continue, and an empty broker is not removed.
+    if world.recovery.is_held:
+        return decision
+    is_asleep = cluster.suspended or bool(world.suspension.phase)
+    if is_paused(cluster.meta) or is_asleep:
+        awaited = "no longer paused" if is_paused(cluster.meta) else "awake"
+        decision.statuses += report_postponement(world, f"waits until Cluster {cluster.name} is {awaited}")
+        return decision
     assigned = _Assignments(world)
     facts = _removal_facts(world, state, assigned, has_lost_partitions=has_lost_partitions)
     decision.actions += _decide_leaving(world, state, facts, _known_brokers(world, state, assigned))
