@@ -22,7 +22,6 @@ Source: Apache Kafka 4.2, `CoordinatorLoaderImpl`.
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 from typing import TYPE_CHECKING, Generic, Protocol, TypeAlias, cast
 
@@ -30,6 +29,7 @@ from strandline_broker.coordinator.slot import M, Phase, Slot
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.machine import Replayed
 from strandline_broker.replica.remote import RemoteError
+from strandline_broker.seams.collector import LOAD_FREEZES
 from strandline_broker.wire.batch import (
     Record,
     build_batch,
@@ -112,8 +112,7 @@ async def replay_log(
         if between_chunks is not None:
             await between_chunks(remaining_bytes)
     if replay.records >= _MANY_RECORDS and is_current():
-        # Exclude the loaded objects from later garbage collections, which would otherwise scan all of them.
-        gc.freeze()
+        LOAD_FREEZES.freeze()
     return replay.records
 
 

@@ -12,6 +12,22 @@ _OBJECTS_PER_COLLECTION = 10_000
 _THRESHOLDS_WHILE_SERVING = (2_500, 1, 175)
 
 
+class LoadFreezes:
+    """Freezes the objects that a coordinator has loaded, and counts that for `server.reclaimer`."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def freeze(self) -> None:
+        """Hide all objects of the process from later collections, which would otherwise scan the loaded ones."""
+        self.count += 1
+        gc.freeze()
+
+
+LOAD_FREEZES = LoadFreezes()
+"""The process has one garbage collector, so it has one count."""
+
+
 def raise_gc_threshold() -> None:
     """Raise the collection threshold for a process that holds a whole cluster's state. Call it once, at startup."""
     gc.set_threshold(_OBJECTS_PER_COLLECTION)

@@ -11,8 +11,13 @@ from uuid import UUID
 
 import pytest
 
-from strandline_broker.seams.collector import gc_disabled
-from strandline_broker.server.reclaimer import MAX_UNFROZEN_REPLICAS, MIN_PURGED_TOPICS, Reclaimer
+from strandline_broker.seams.collector import LOAD_FREEZES, gc_disabled
+from strandline_broker.server.reclaimer import (
+    MAX_FREEZING_FAILOVERS,
+    MAX_UNFROZEN_REPLICAS,
+    MIN_PURGED_TOPICS,
+    Reclaimer,
+)
 from strandline_broker.wire.primitives import encode_compact_string
 from strandline_cluster.partitions.internal_topics import partition_for
 
@@ -63,3 +68,22 @@ def test_replicas_are_frozen_at_each_new_high_and_thawed_for_a_reclamation(monke
     view.purged_ids = ids(MIN_PURGED_TOPICS)
     asyncio.run(reclaimer.reclaim_memory())
     assert calls[2:] == ["unfreeze", "collect", "freeze"]
+
+
+def test_cycles_that_loads_have_frozen_are_freed_after_many_failovers_but_not_during_one():
+    reclaimer = Reclaimer(SimpleNamespace(purged_ids=ids(0), partition_sets=list), lambda: 0)
+    references = []
+    try:
+        for _ in range(MAX_FREEZING_FAILOVERS):
+            asyncio.run(reclaimer.reclaim_memory())
+            references.append(weakref.ref(archiver := Cycle()))
+            LOAD_FREEZES.freeze()
+            LOAD_FREEZES.freeze()
+            del archiver
+            asyncio.run(reclaimer.reclaim_memory())
+        gc.collect()
+        assert all(reference() for reference in references)
+        asyncio.run(reclaimer.reclaim_memory())
+        assert not any(reference() for reference in references)
+    finally:
+        gc.unfreeze()
