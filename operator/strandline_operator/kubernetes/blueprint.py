@@ -447,7 +447,7 @@ class Blueprint:
     running_image: str = ""
     """The brokers' current image, or empty for a new Cluster."""
     format_versions: frozenset[int] = frozenset()
-    """The format versions that the brokers' Leases announce."""
+    """The format versions that the brokers' Leases announce, except those that a failed upgrade may have left."""
     retained: RetainedSpec | None = None
     """The existing pod template and configuration if they must be kept, or None if they are generated from the spec."""
     origin: str = ""
@@ -815,12 +815,15 @@ def _with_existing_template(
         staying = staying.difference(state.leaving)
     # The template's image counts as the running image only after all brokers have become ready with it. If a new
     # `spec.image` does not start, removing that field thus returns to the last image that worked.
-    image = broker_image(pod_spec)
-    if not _are_all_ready_with(brokers, staying, image) and recorded.image:
-        image = recorded.image
+    template_image = broker_image(pod_spec)
+    are_all_ready = _are_all_ready_with(brokers, staying, template_image)
+    image = template_image if are_all_ready else recorded.image or template_image
     blueprint = replace(blueprint, running_image=image)
 
     config_map = observed.get(("ConfigMap", mounted_config(set_spec.get("template") or {})))
+    running_image_has_tails = image == template_image and _has_tail_settings(config_map)
+    if not are_all_ready and not running_image_has_tails:
+        blueprint = _without_newer_leases(blueprint)
     settings_changed = recorded.settings != current.settings
     operator_changed = recorded.operator != current.operator
     retained = None
@@ -848,6 +851,19 @@ def _with_existing_template(
         passes_pod_address=passes_pod_address,
         origin=str(replace(origin, spec=current.spec, image=image)),
     )
+
+
+def _has_tail_settings(config_map: Object | None) -> bool:
+    return config_map is not None and not stored_settings(config_map).keys().isdisjoint(TAIL_SETTINGS)
+
+
+def _without_newer_leases(blueprint: Blueprint) -> Blueprint:
+    """Ignore the Leases that announce tails, because a failed upgrade may have left them behind.
+
+    The former image would otherwise get a setting that it rejects, and could never start to correct those Leases.
+    """
+    older_versions = frozenset(version for version in blueprint.format_versions if version < FORMAT_10)
+    return replace(blueprint, format_versions=older_versions)
 
 
 def _applies_new_operator(blueprint: Blueprint, config_map: Object | None) -> bool:
