@@ -188,7 +188,8 @@ class _Assignments:
         return broker_id in self.of_visible_topics or broker_id in self.of_deleted_topics
 
     def _states(self, *, deleting: bool) -> Iterator[PartitionState]:
-        for sets in self._world.sets:
+        candidates = self._world.inventory.deleted.values() if deleting else self._world.sets
+        for sets in candidates:
             if sets.deleting is deleting and sets.topic_id not in self._world.purged:
                 for slice_ in sets.slices:
                     yield from (state for state, _ in slice_.groups)
@@ -215,7 +216,9 @@ def _known_brokers(world: World, state: ClusterState, assigned: _Assignments) ->
     known = world.leases.keys() | (world.present or set())
     is_first_start = state.spread_over is None
     if is_first_start and not is_restoring(world):
-        known |= assigned.of_visible_topics | assigned.of_deleted_topics
+        # The totals avoid a scan of every topic in each pass until the brokers have started.
+        known |= {broker_id for broker_id, count in world.inventory.load.replicas.items() if count}
+        known |= assigned.of_deleted_topics
     return known
 
 
